@@ -17,6 +17,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/backup-keys": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the stored keys. */
+        get: operations["BackupKeyList"];
+        put?: never;
+        /** Stores a key, so that the cluster can read the backups that it has encrypted. */
+        post: operations["BackupKeyAdd"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/backup-keys/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Forgets a key that no volume uses. Its backups stay, and can be restored with the key. */
+        delete: operations["BackupKeyRemove"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/backups": {
         parameters: {
             query?: never;
@@ -51,6 +86,57 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/backups/{backup}/files": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists a directory in a backup. */
+        get: operations["BackupFilesList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/backups/{backup}/files/content": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Downloads a regular file from a backup. Symbolic links are followed within their file system. */
+        get: operations["BackupFilesRead"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/backups/{backup}/files/open": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Opens a session, or returns the caller's session for this backup. Repeat the call until the session is ready. */
+        post: operations["BackupFilesOpen"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/backups/{backup}/restore": {
         parameters: {
             query?: never;
@@ -60,7 +146,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Creates a VM from a backup. */
+        /** Creates a VM from a backup, or restores a stopped VM in place. */
         post: operations["VmRestore"];
         delete?: never;
         options?: never;
@@ -450,12 +536,47 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Returns an image. */
+        get: operations["ImageGet"];
         /** Creates an image from an ISO, raw or qcow2 file in the request body. */
         put: operations["ImageUpload"];
         post?: never;
         /** Deletes an image. */
         delete: operations["ImageDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images/{image}/download": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates an image from a raw, qcow2 or ISO file that a node downloads. */
+        post: operations["ImageDownload"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images/{image}/from-vm": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates an image from a disk of a running or stopped VM, or from one of its snapshots. */
+        post: operations["ImageCreate"];
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -524,6 +645,42 @@ export interface paths {
         get: operations["LeaseList"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/mail": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the mail settings, without the password. */
+        get: operations["MailGet"];
+        /** Sets the SMTP server and the recipients of alerts. */
+        put: operations["MailSet"];
+        post?: never;
+        /** Stops sending alerts by mail. */
+        delete: operations["MailDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/mail/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends a test mail with the stored settings, and waits until the server has accepted it. */
+        post: operations["MailTest"];
         delete?: never;
         options?: never;
         head?: never;
@@ -656,7 +813,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Returns a VM network. */
+        get: operations["NetworkGet"];
         /** Adds or replaces a VM network. */
         put: operations["NetworkSet"];
         post?: never;
@@ -765,6 +923,23 @@ export interface paths {
         put?: never;
         /** Moves a node's VMs to a remote. Follow it with Admin.NodeDrainStatus. */
         post: operations["NodeDrainRemote"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/nodes/{node}/history": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the resource usage of a node's host. */
+        get: operations["NodeHistory"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1035,7 +1210,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Returns a placement rule. */
+        get: operations["RuleGet"];
         /** Adds or replaces a placement rule. */
         put: operations["RuleSet"];
         post?: never;
@@ -1070,7 +1246,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Returns a backup schedule. */
+        get: operations["ScheduleGet"];
         /** Adds or replaces a backup schedule. */
         put: operations["ScheduleSet"];
         post?: never;
@@ -1217,6 +1394,42 @@ export interface paths {
         post?: never;
         /** Removes the OpenID Connect provider, and ends its users' sessions. */
         delete: operations["OidcDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/snapshot-schedules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the snapshot schedules with their latest results. */
+        get: operations["SnapshotScheduleList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/snapshot-schedules/{schedule}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a snapshot schedule. */
+        get: operations["SnapshotScheduleGet"];
+        /** Adds or replaces a snapshot schedule. */
+        put: operations["SnapshotScheduleSet"];
+        post?: never;
+        /** Removes a snapshot schedule, and keeps its snapshots. */
+        delete: operations["SnapshotScheduleDelete"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1421,7 +1634,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Returns a VM. */
+        /** Returns a VM by its name or UUID. */
         get: operations["VmGet"];
         /** Creates or updates a VM, and grows its disks, atomically. */
         put: operations["VmApply"];
@@ -1519,6 +1732,42 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/vms/{vm}/disks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists a VM's disks, with pending changes and without the NVRAM. */
+        get: operations["VmDiskList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/disks/{disk}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a disk by its serial number, such as `disk-0`. */
+        get: operations["VmDiskGet"];
+        /** Adds, changes or grows a disk. */
+        put: operations["VmDiskSet"];
+        post?: never;
+        /** Detaches a disk, and keeps its file. */
+        delete: operations["VmDiskDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/vms/{vm}/disks/{disk}/resize": {
         parameters: {
             query?: never;
@@ -1547,6 +1796,23 @@ export interface paths {
         put?: never;
         /** Removes a stopped or held VM that another cluster has too, and deletes no file. Needs format level 4. */
         post: operations["VmForget"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/vms/{vm}/history": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a VM's resource usage, on all nodes on which it ran. */
+        get: operations["VmHistory"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1758,6 +2024,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/vms/{vm}/snapshots/{snapshot}/description": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Replaces a snapshot's description. */
+        put: operations["SnapshotDescribe"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/vms/{vm}/snapshots/{snapshot}/memory": {
         parameters: {
             query?: never;
@@ -1843,6 +2126,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/vms/{vm}/unlink": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes a VM's disks independent of their images. A running VM's disks are filled in place. Those of a stopped VM are copied, and must be on one volume. */
+        post: operations["VmUnlink"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/volumes": {
         parameters: {
             query?: never;
@@ -1878,6 +2178,23 @@ export interface paths {
         head?: never;
         /** Changes a volume's address, after checking that the volume and its files are there and testing its fence. Its VMs must be stopped. Needs format level 4. */
         patch: operations["VolumeSet"];
+        trace?: never;
+    };
+    "/v1/volumes/{volume}/backup-key": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Selects the key that encrypts new backups on a volume. After a change, each VM's next backup is full. */
+        put: operations["BackupKeyUse"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/v1/volumes/{volume}/check": {
@@ -1925,6 +2242,23 @@ export interface paths {
         put?: never;
         /** Retains or deletes a file that belongs to no VM. */
         post: operations["VolumeFileLeave"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/volumes/{volume}/history": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a volume's space, and the I/O of all VMs on it. */
+        get: operations["VolumeHistory"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -2035,13 +2369,22 @@ export interface components {
             at: string | null;
             /** @description The fields that the request changed. Empty below format level 4. */
             changes: components["schemas"]["FieldChange"][];
-            /** @description The number of further changed fields, which did not fit. */
+            /**
+             * Format: int64
+             * @description The number of further changed fields, which did not fit.
+             */
             changes_omitted: number;
-            /** @description The number of identical requests that this entry stands for; at least 1. The time is that of the first. */
+            /**
+             * Format: int64
+             * @description The number of identical requests that this entry stands for; at least 1. The time is that of the first.
+             */
             count: number;
             /** @description Where the request came from. */
             from: string;
-            /** @description The Raft log entry. */
+            /**
+             * Format: int64
+             * @description The Raft log entry.
+             */
             index: number;
             /** @description `change`, `access` (a sign-in, sign-out, console, download or cluster backup) or `refusal`. */
             kind: string;
@@ -2066,14 +2409,75 @@ export interface components {
             /** @description The base of an incremental backup. */
             based_on: string | null;
             checksum: string;
-            /** @description The amount of disk data that was copied. */
+            /**
+             * Format: int64
+             * @description The amount of disk data that was copied.
+             */
             copied_bytes: number;
-            /** @description The disk's number, from 0. */
+            /**
+             * Format: int64
+             * @description The disk's number, from 0.
+             */
             disk: number;
             /** @description The name of its backup file. */
             file: string;
-            /** @description That file's length. */
+            /**
+             * Format: int64
+             * @description That file's length.
+             */
             file_bytes: number;
+        };
+        /** @description The next part of a file. The file is complete when `size_bytes` have arrived. */
+        BackupFileChunk: {
+            /** @description At most 1 MiB. */
+            data: string;
+            /** @description The file's name, without its directory. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The size of the whole file.
+             */
+            size_bytes: number;
+        };
+        /** @description An entry of a directory. */
+        BackupFileEntry: {
+            /** @description file, directory, link, other or unreadable. */
+            kind: string;
+            /** Format: date-time */
+            modified_at: string | null;
+            /** @description Control characters and bytes that are not UTF-8 appear as `%XX`. Paths use the same form. */
+            name: string;
+            /** Format: int64 */
+            size_bytes: number;
+        };
+        /** @description Reply to BackupFiles.BackupFilesList. */
+        BackupFilesListReply: {
+            /** @description Up to 500, sorted by name. */
+            entries: components["schemas"]["BackupFileEntry"][];
+            /** @description The device of the file system. */
+            file_system: string;
+            next_page: string;
+        };
+        /** @description A backup that is open for browsing. */
+        BackupFilesSession: {
+            file_systems: components["schemas"]["GuestFileSystem"][];
+            /** @description False while the disposable VM starts. */
+            ready: boolean;
+            session: string;
+        };
+        /** @description Reply to BackupKeys.BackupKeyList. */
+        BackupKeyListReply: {
+            /** @description Oldest first. */
+            keys: components["schemas"]["BackupKeyView"][];
+        };
+        /** @description A stored backup key. */
+        BackupKeyView: {
+            /** Format: date-time */
+            added_at: string | null;
+            /** @description 16 hexadecimal digits, derived from the key. It is not secret. */
+            id: string;
+            /** @description The volumes whose new backups it encrypts. */
+            volumes: string[];
         };
         /** @description Reply to Admin.BackupList. */
         BackupListReply: {
@@ -2088,12 +2492,18 @@ export interface components {
         };
         /** @description A summary of a cluster backup. */
         BackupVerifyReply: {
-            /** @description The last Raft log entry that it includes. */
+            /**
+             * Format: int64
+             * @description The last Raft log entry that it includes.
+             */
             applied_index: number;
             cluster_id: string;
             cluster_name: string;
+            /** Format: int64 */
             nodes: number;
+            /** Format: int64 */
             vms: number;
+            /** Format: int64 */
             volumes: number;
         };
         /** @description A backup of the cluster state. */
@@ -2106,16 +2516,23 @@ export interface components {
             name: string;
             /** @description Why the copy to `backup_volume` failed. Set only by BackupCreate. */
             not_on_volume: string;
+            /** Format: int64 */
             size_bytes: number;
             /** @description The volume that received a copy. Set only by BackupCreate. */
             volume: string;
         };
         /** @description The balancer's decision about one VM. */
         BalanceMove: {
-            /** @description The estimated duration of the migration. */
+            /**
+             * Format: int64
+             * @description The estimated duration of the migration.
+             */
             cost_ms: number;
             from: string;
-            /** @description How much the move lowers the load of the busier node, where 1 is full load. */
+            /**
+             * Format: double
+             * @description How much the move lowers the load of the busier node, where 1 is full load.
+             */
             gain: number;
             to: string;
             vm: string;
@@ -2125,9 +2542,15 @@ export interface components {
         BalancePlan: {
             /** @description The `balance_auto` setting. */
             automatic: boolean;
-            /** @description The same after the planned migrations. */
+            /**
+             * Format: double
+             * @description The same after the planned migrations.
+             */
             imbalance_after: number;
-            /** @description How uneven the nodes' loads are now. 0 is even. */
+            /**
+             * Format: double
+             * @description How uneven the nodes' loads are now. 0 is even.
+             */
             imbalance_before: number;
             /** @description VMs that were considered and stay where they are. */
             left_alone: components["schemas"]["BalanceMove"][];
@@ -2148,7 +2571,10 @@ export interface components {
         CaRotateReply: {
             /** @description The root certificate's fingerprint. */
             ca_sha256: string;
-            /** @description The generation of the new issuing key. */
+            /**
+             * Format: int64
+             * @description The generation of the new issuing key.
+             */
             generation: number;
             /** @description With a new root: its recovery key, which cannot be retrieved again. */
             recovery_key: string;
@@ -2162,9 +2588,15 @@ export interface components {
              * @description When this node's certificate expires.
              */
             certificate_ends_at: string | null;
-            /** @description The generation of the key that signed it. */
+            /**
+             * Format: int64
+             * @description The generation of the key that signed it.
+             */
             certificate_generation: number;
-            /** @description The generation of the issuing key, which signs node certificates. */
+            /**
+             * Format: int64
+             * @description The generation of the issuing key, which signs node certificates.
+             */
             generation: number;
             /**
              * Format: date-time
@@ -2178,15 +2610,24 @@ export interface components {
         };
         /** @description Reply to Admin.Capacity. */
         CapacityReply: {
-            /** @description The host memory that each such VM counts. */
+            /**
+             * Format: int64
+             * @description The host memory that each such VM counts.
+             */
             footprint_mib: number;
             /** @description The latter for each node that accepts VMs. */
             nodes: {
                 [key: string]: number;
             };
-            /** @description How many more fit while the cluster still tolerates the failures that its admission settings name. */
+            /**
+             * Format: int64
+             * @description How many more fit while the cluster still tolerates the failures that its admission settings name.
+             */
             with_reserve: number;
-            /** @description How many more fit without any reserve. */
+            /**
+             * Format: int64
+             * @description How many more fit without any reserve.
+             */
             without_reserve: number;
         };
         /** @description The result of one migration or placement check. */
@@ -2211,6 +2652,8 @@ export interface components {
         };
         /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
         CloudInit: {
+            /** @description Raise this to make cloud-init run again at the next start, as on a new instance: it then applies changed data, repeats its first-boot steps and replaces the SSH host keys. Default: the current value, or 0. Needs format level 4. */
+            generation: number | null;
             /** @description The network configuration, in cloud-init's format. */
             network_config: string;
             /** @description Generates `user_data` and `network_config`, which are stored instead. */
@@ -2220,6 +2663,8 @@ export interface components {
         };
         /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
         CloudInitInput: {
+            /** @description Raise this to make cloud-init run again at the next start, as on a new instance: it then applies changed data, repeats its first-boot steps and replaces the SSH host keys. Default: the current value, or 0. Needs format level 4. */
+            generation?: number | null;
             /** @description The network configuration, in cloud-init's format. */
             network_config?: string;
             /** @description Generates `user_data` and `network_config`, which are stored instead. */
@@ -2235,9 +2680,11 @@ export interface components {
             dns: string[];
             /** @description The default gateways. Needs `addresses`. */
             gateways: string[];
+            /** @description The user's password: up to 256 bytes of plain text, or a SHA-crypt hash (`$6$…`). Only the hash is stored. Cannot be combined with `user_data`. */
+            password: string | null;
             /** @description Public SSH keys, as lines of an `authorized_keys` file. Cannot be combined with `user_data`. */
             ssh_keys: string[];
-            /** @description The user that gets the keys. Default: the image's user. */
+            /** @description The user that gets the keys and the password. Default: the image's user. */
             user: string;
         };
         /** @description Common cloud-init settings. */
@@ -2248,28 +2695,47 @@ export interface components {
             dns?: string[];
             /** @description The default gateways. Needs `addresses`. */
             gateways?: string[];
+            /** @description The user's password: up to 256 bytes of plain text, or a SHA-crypt hash (`$6$…`). Only the hash is stored. Cannot be combined with `user_data`. */
+            password?: string | null;
             /** @description Public SSH keys, as lines of an `authorized_keys` file. Cannot be combined with `user_data`. */
             ssh_keys?: string[];
-            /** @description The user that gets the keys. Default: the image's user. */
+            /** @description The user that gets the keys and the password. Default: the image's user. */
             user?: string;
         };
         /** @description The capacity and use of a cluster. */
         ClusterLoad: {
+            /** Format: int64 */
             memory_mib: number;
-            /** @description The nodes that accept VMs. */
+            /**
+             * Format: int64
+             * @description The nodes that accept VMs.
+             */
             nodes: number;
-            /** @description The free memory that this cluster may use. */
+            /**
+             * Format: int64
+             * @description The free memory that this cluster may use.
+             */
             spare_memory_mib: number;
+            /** Format: int64 */
             used_memory_mib: number;
+            /** Format: int64 */
             used_vcpus: number;
-            /** @description Includes overcommitment. */
+            /**
+             * Format: int64
+             * @description Includes overcommitment.
+             */
             vcpus: number;
-            /** @description Running VMs. */
+            /**
+             * Format: int64
+             * @description Running VMs.
+             */
             vms: number;
         };
         /** @description The share of a cluster's memory that is in use, in thousandths. */
         ClusterShare: {
+            /** Format: int64 */
             after_permille: number;
+            /** Format: int64 */
             before_permille: number;
             cluster_id: string;
             name: string;
@@ -2278,49 +2744,121 @@ export interface components {
         ClusterStatusReply: {
             /** @description Most severe first. */
             alerts: components["schemas"]["Alert"][];
-            /** @description The last Raft log entry that this node has applied. */
+            /**
+             * Format: int64
+             * @description The last Raft log entry that this node has applied.
+             */
             applied_index: number;
             cluster_id: string;
-            /** @description The last entry that this node knows to be committed. */
+            /**
+             * Format: int64
+             * @description The last entry that this node knows to be committed.
+             */
             commit_index: number;
-            /** @description The logical CPUs that the nodes offer. */
+            /**
+             * Format: int64
+             * @description The logical CPUs that the nodes offer.
+             */
             cpus: number;
             /** @description The Raft leader's name. */
             leader: string;
             /** @description The nodes that replicate the log without a vote. */
             learners: string[];
-            /** @description The number of active storage leases. */
+            /**
+             * Format: int64
+             * @description The number of active storage leases.
+             */
             leases_held: number;
-            /** @description The memory assigned to VMs. */
+            /**
+             * Format: int64
+             * @description The memory assigned to VMs.
+             */
             memory_committed_mib: number;
-            /** @description The memory that the nodes offer to VMs. */
+            /**
+             * Format: int64
+             * @description The memory that the nodes offer to VMs.
+             */
             memory_mib: number;
+            /** Format: int64 */
             migrations_active: number;
+            /** Format: int64 */
             migrations_queued: number;
             name: string;
             /** @description The node that answered. */
             node: string;
+            /** Format: int64 */
             nodes_all: number;
+            /** Format: int64 */
             nodes_up: number;
             /** @description Whether a quorum confirmed this reply. */
             quorum: boolean;
-            /** @description The Raft term. */
+            /**
+             * Format: int64
+             * @description The Raft term.
+             */
             term: number;
-            /** @description The most recently issued fencing token. */
+            /**
+             * Format: int64
+             * @description The most recently issued fencing token.
+             */
             token_last: number;
             /** @description Whether the cluster could keep running all VMs after losing any one node. */
             tolerates_one_loss: boolean;
             /** @description The reason, if it could not. */
             tolerates_why_not: string;
-            /** @description The vCPUs assigned to VMs. */
+            /**
+             * Format: int64
+             * @description The vCPUs assigned to VMs.
+             */
             vcpus_committed: number;
             /** @description The version of the node that answered. */
             version: string;
+            /** Format: int64 */
             vms_all: number;
+            /** Format: int64 */
             vms_running: number;
+            /** Format: int64 */
             volumes: number;
             /** @description The nodes that have a Raft vote. */
             voters: string[];
+        };
+        /** @description The CPU and memory options of a VM that runs on QEMU. 0 means the default. Only `cpu_weight` changes while the VM runs. */
+        Compute: {
+            /** @description The cores per socket. Default: derived. */
+            cores: number | null;
+            /** @description The share of a contended host's CPU time for each vCPU, 1 to 10000. Default: 100. */
+            cpu_weight: number | null;
+            /** @description Puts the memory in the host's static huge pages of this size: 2 or 1024. Default: ordinary pages. */
+            huge_page_mib: number | null;
+            /** @description The limit up to which raising `memory_mib`, by multiples of 128 MiB, applies while the VM runs. Default: no hot-adding. */
+            max_memory_mib: number | null;
+            /** @description The limit up to which raising `vcpus` applies while the VM runs. Default: no hot-adding. */
+            max_vcpus: number | null;
+            /** @description The guest's NUMA nodes, 1 to 8, which share its sockets and memory equally. Default: 1. */
+            numa_nodes: number | null;
+            /** @description The number of CPU sockets. Sockets × cores × threads must equal `max_vcpus`, or else `vcpus`. Default: derived from `cores`, or else one for each NUMA node. */
+            sockets: number | null;
+            /** @description The threads per core. Default: 1. */
+            threads: number | null;
+        };
+        /** @description The CPU and memory options of a VM that runs on QEMU. 0 means the default. Only `cpu_weight` changes while the VM runs. */
+        ComputeInput: {
+            /** @description The cores per socket. Default: derived. */
+            cores?: number | null;
+            /** @description The share of a contended host's CPU time for each vCPU, 1 to 10000. Default: 100. */
+            cpu_weight?: number | null;
+            /** @description Puts the memory in the host's static huge pages of this size: 2 or 1024. Default: ordinary pages. */
+            huge_page_mib?: number | null;
+            /** @description The limit up to which raising `memory_mib`, by multiples of 128 MiB, applies while the VM runs. Default: no hot-adding. */
+            max_memory_mib?: number | null;
+            /** @description The limit up to which raising `vcpus` applies while the VM runs. Default: no hot-adding. */
+            max_vcpus?: number | null;
+            /** @description The guest's NUMA nodes, 1 to 8, which share its sockets and memory equally. Default: 1. */
+            numa_nodes?: number | null;
+            /** @description The number of CPU sockets. Sockets × cores × threads must equal `max_vcpus`, or else `vcpus`. Default: derived from `cores`, or else one for each NUMA node. */
+            sockets?: number | null;
+            /** @description The threads per core. Default: 1. */
+            threads?: number | null;
         };
         /** @description Hosts between which VMs can migrate, and the default CPU of those VMs. */
         CpuGroupView: {
@@ -2334,7 +2872,10 @@ export interface components {
             hosts: components["schemas"]["CpuHostView"][];
             /** @description Whether the hosts use KVM. */
             kvm: boolean;
-            /** @description The x86-64 level, 1 to 4. */
+            /**
+             * Format: int64
+             * @description The x86-64 level, 1 to 4.
+             */
             level: number;
             /** @description Features that VMs lose at their next start after the previewed change. */
             lost: string[];
@@ -2342,7 +2883,10 @@ export interface components {
             model: string;
             /** @description The models that all hosts can provide, best first. */
             models: string[];
-            /** @description The width of physical addresses. 0: QEMU's default. */
+            /**
+             * Format: int64
+             * @description The width of physical addresses. 0: QEMU's default.
+             */
             phys_bits: number;
             /** @description The baseline setting that pins this CPU. */
             pin: string;
@@ -2353,13 +2897,19 @@ export interface components {
         };
         /** @description The CPU of one host. */
         CpuHostView: {
-            /** @description The number of running VMs whose CPU the host cannot provide. */
+            /**
+             * Format: int64
+             * @description The number of running VMs whose CPU the host cannot provide.
+             */
             blocked_vm_count: number;
             /** @description The first 100 of those VMs. */
             blocked_vms: string[];
             /** @description The parts of the baseline that the host lacks. */
             lacks: string[];
-            /** @description The x86-64 level, 1 to 4. */
+            /**
+             * Format: int64
+             * @description The x86-64 level, 1 to 4.
+             */
             level: number;
             /** @description The closest QEMU model. */
             model: string;
@@ -2443,6 +2993,8 @@ export interface components {
             cdroms: string[];
             /** @description Data for the guest's cloud-init. Default: no data source. */
             cloud_init: components["schemas"]["CloudInit"] | null;
+            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. `VmSet` keeps the current ones if this is unset, and restores the defaults if this is empty. Needs format level 4. */
+            compute: components["schemas"]["Compute"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu: string | null;
             /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
@@ -2463,6 +3015,8 @@ export interface components {
             machine_type: string | null;
             /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
             nested: boolean | null;
+            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            network_boot: string | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
@@ -2484,6 +3038,8 @@ export interface components {
             cdroms?: string[];
             /** @description Data for the guest's cloud-init. Default: no data source. */
             cloud_init?: components["schemas"]["CloudInitInput"] | null;
+            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. `VmSet` keeps the current ones if this is unset, and restores the defaults if this is empty. Needs format level 4. */
+            compute?: components["schemas"]["ComputeInput"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu?: string | null;
             /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
@@ -2504,6 +3060,8 @@ export interface components {
             machine_type?: string | null;
             /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
             nested?: boolean | null;
+            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            network_boot?: string | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os?: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
@@ -2517,19 +3075,57 @@ export interface components {
         };
         /** @description The progress of a storage migration. */
         DiskCopyView: {
-            /** @description The total time for which the copy has delayed the guest's writes. */
+            /**
+             * Format: int64
+             * @description The total time for which the copy has delayed the guest's writes.
+             */
             held_back_us: number;
+            /** Format: int64 */
             left_bytes: number;
             /** @description Whether the copy has caught up, so that new writes reach the destination promptly. */
             mirrored: boolean;
+            /** Format: int64 */
             rate_bytes_s: number;
+            /** Format: int64 */
             total_bytes: number;
         };
         /** @description A disk that becomes larger. */
         DiskGrowth: {
+            /** Format: int64 */
             from_bytes: number;
             path: string;
+            /** Format: int64 */
             to_bytes: number;
+        };
+        /** @description The highest rates at which a guest may use a disk. Unset or 0 means unlimited. A total cannot be combined with the separate limits of the same unit. */
+        DiskLimits: {
+            /** @description Bytes read and written per second: 100000 or more. */
+            bytes_s: number | null;
+            /** @description Reads and writes per second: 10 or more. */
+            iops: number | null;
+            /** @description Bytes read per second. */
+            read_bytes_s: number | null;
+            /** @description Reads per second. */
+            read_iops: number | null;
+            /** @description Bytes written per second. */
+            write_bytes_s: number | null;
+            /** @description Writes per second. */
+            write_iops: number | null;
+        };
+        /** @description The highest rates at which a guest may use a disk. Unset or 0 means unlimited. A total cannot be combined with the separate limits of the same unit. */
+        DiskLimitsInput: {
+            /** @description Bytes read and written per second: 100000 or more. */
+            bytes_s?: number | null;
+            /** @description Reads and writes per second: 10 or more. */
+            iops?: number | null;
+            /** @description Bytes read per second. */
+            read_bytes_s?: number | null;
+            /** @description Reads per second. */
+            read_iops?: number | null;
+            /** @description Bytes written per second. */
+            write_bytes_s?: number | null;
+            /** @description Writes per second. */
+            write_iops?: number | null;
         };
         /** @description A disk of a VM. */
         DiskSpec: {
@@ -2539,13 +3135,20 @@ export interface components {
             existing: boolean;
             /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
             image: string;
+            /** @description Limits a QEMU guest's I/O. `VmSet` keeps the current limits if this is unset, and otherwise replaces all of them. Needs format level 4. */
+            limits: components["schemas"]["DiskLimits"] | null;
+            /** @description Makes a new disk of a QEMU guest keep sharing `image`, which then cannot be deleted. Otherwise the disk is filled in the background. Ignored for a disk that exists. Needs format level 4. */
+            linked: boolean | null;
             /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
             path: string;
             /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. `VmSet` keeps the current value if this is unset. Needs format level 3. */
             read_only: boolean | null;
             /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. `VmSet` keeps the current one if this is unset. Needs format level 3. */
             serial: string | null;
-            /** @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file. */
+            /**
+             * Format: int64
+             * @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file.
+             */
             size_bytes: number;
             /** @description Determines its address on its bus and its default serial number on QEMU. Default: the disk's current slot, or the lowest free one. Needs format level 3. */
             slot: number | null;
@@ -2560,13 +3163,20 @@ export interface components {
             existing?: boolean;
             /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
             image?: string;
+            /** @description Limits a QEMU guest's I/O. `VmSet` keeps the current limits if this is unset, and otherwise replaces all of them. Needs format level 4. */
+            limits?: components["schemas"]["DiskLimitsInput"] | null;
+            /** @description Makes a new disk of a QEMU guest keep sharing `image`, which then cannot be deleted. Otherwise the disk is filled in the background. Ignored for a disk that exists. Needs format level 4. */
+            linked?: boolean | null;
             /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
             path?: string;
             /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. `VmSet` keeps the current value if this is unset. Needs format level 3. */
             read_only?: boolean | null;
             /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. `VmSet` keeps the current one if this is unset. Needs format level 3. */
             serial?: string | null;
-            /** @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file. */
+            /**
+             * Format: int64
+             * @description The size: a multiple of 512 bytes, from 64 KiB to 64 TiB. Required, except for a device or an existing file.
+             */
             size_bytes?: number;
             /** @description Determines its address on its bus and its default serial number on QEMU. Default: the disk's current slot, or the lowest free one. Needs format level 3. */
             slot?: number | null;
@@ -2575,16 +3185,25 @@ export interface components {
         };
         /** @description The reply to a change that returns no object. */
         Done: {
-            /** @description The index in the Raft log at which the change had been applied. */
+            /**
+             * Format: int64
+             * @description The index in the Raft log at which the change had been applied.
+             */
             log_index: number;
         };
         /** @description The plan for one VM in a drain or failback. */
         DrainMove: {
             /** @description `live` (live migration), `shutdown` (it restarts on `to`, or stays off if that is empty), `later` (it cannot move yet) or `none` (it cannot move). */
             how: string;
-            /** @description The downtime target that applies to the migration. It is not an estimate. */
+            /**
+             * Format: int64
+             * @description The downtime target that applies to the migration. It is not an estimate.
+             */
             predicted_blackout_ms: number;
-            /** @description The estimated duration of the migration. */
+            /**
+             * Format: int64
+             * @description The estimated duration of the migration.
+             */
             predicted_ms: number;
             /** @description The destination node. */
             to: string;
@@ -2594,7 +3213,10 @@ export interface components {
         };
         /** @description The migrations that would empty a node. */
         DrainPlan: {
-            /** @description The number of VMs that must stay. */
+            /**
+             * Format: int64
+             * @description The number of VMs that must stay.
+             */
             cannot_move: number;
             /** @description VMs of other nodes that migrate first, to make room. */
             making_room: components["schemas"]["DrainMove"][];
@@ -2606,10 +3228,17 @@ export interface components {
             power_off: string;
             /** @description The basis of the estimates, for display. */
             predicted_from: string;
+            /** Format: int64 */
             predicted_max_ms: number;
-            /** @description The likely range of the duration. */
+            /**
+             * Format: int64
+             * @description The likely range of the duration.
+             */
             predicted_min_ms: number;
-            /** @description The estimated duration of the drain. */
+            /**
+             * Format: int64
+             * @description The estimated duration of the drain.
+             */
             predicted_ms: number;
             /** @description Whether this request started the drain. */
             started: boolean;
@@ -2623,12 +3252,22 @@ export interface components {
         DrainState: "not-draining" | "draining" | "drained" | "incomplete";
         /** @description The progress or result of a drain. */
         DrainStatus: {
+            /** Format: int64 */
             elapsed_ms: number;
-            /** @description How many of them have left the node. */
+            /**
+             * Format: int64
+             * @description How many of them have left the node.
+             */
             gone: number;
-            /** @description The longest downtime of the drain's migrations. */
+            /**
+             * Format: int64
+             * @description The longest downtime of the drain's migrations.
+             */
             longest_blackout_us: number;
-            /** @description The number of VMs that the drain covers. */
+            /**
+             * Format: int64
+             * @description The number of VMs that the drain covers.
+             */
             machines: number;
             /** @description The migrations in progress. */
             moving: components["schemas"]["MigrationView"][];
@@ -2637,7 +3276,10 @@ export interface components {
             power_off: string;
             /** @description After an uncordon with failback: the VMs that have yet to return. */
             returning: string[];
-            /** @description How many of the VMs that have left were shut down instead of migrated. */
+            /**
+             * Format: int64
+             * @description How many of the VMs that have left were shut down instead of migrated.
+             */
             shut_down: number;
             state: components["schemas"]["DrainState"];
             /** @description Stopped VMs with disks that only this node can access. A drain does not move them. */
@@ -2651,7 +3293,10 @@ export interface components {
         };
         /** @description Something that keeps a drain from ending. */
         DrainWait: {
-            /** @description The time until the drain stops waiting and is incomplete. 0 while migrations make progress. */
+            /**
+             * Format: int64
+             * @description The time until the drain stops waiting and is incomplete. 0 while migrations make progress.
+             */
             left_ms: number;
             /** @description The VM, or the migration if its VM has left for another cluster. */
             subject: string;
@@ -2672,7 +3317,10 @@ export interface components {
             /** Format: date-time */
             at: string | null;
             detail: string;
-            /** @description The Raft log entry that produced it. */
+            /**
+             * Format: int64
+             * @description The Raft log entry that produced it.
+             */
             index: number;
             /** @description The facts on which that decision was based. */
             inputs: {
@@ -2684,7 +3332,10 @@ export interface components {
             objects: string[];
             /** @description For an automatic decision: the rule that was applied. */
             rule: string;
-            /** @description Its position among that entry's events. */
+            /**
+             * Format: int64
+             * @description Its position among that entry's events.
+             */
             sequence: number;
             /** @description info, warn or error. */
             severity: string;
@@ -2774,21 +3425,48 @@ export interface components {
             /** @description If not empty, the members can access only VMs with one of these tags. */
             tags?: string[];
         };
+        /** @description A file system on a backup's disks. */
+        GuestFileSystem: {
+            /** @description Such as `/dev/sda1` or `/dev/vg/root`. The first disk is `/dev/sda`, whatever the guest calls it. */
+            device: string;
+            /** @description Such as ext4, xfs or ntfs; `unknown` if the device has no recognizable file system. */
+            format: string;
+            label: string;
+            /** Format: int64 */
+            size_bytes: number;
+        };
         /** @description The counters of the self-checking test guest. */
         GuestView: {
+            /** Format: int64 */
             disk_checks: number;
             /** @description A description of the failure, if any. */
             error: string;
-            /** @description The number of failed checks. */
+            /**
+             * Format: int64
+             * @description The number of failed checks.
+             */
             errors: number;
-            /** @description The sequence number of the last block that it flushed. */
+            /**
+             * Format: int64
+             * @description The sequence number of the last block that it flushed.
+             */
             flushed: number;
-            /** @description The highest valid sequence number that it found on its disk at boot. */
+            /**
+             * Format: int64
+             * @description The highest valid sequence number that it found on its disk at boot.
+             */
             found_at_boot: number;
-            /** @description The longest interval between two steps. */
+            /**
+             * Format: int64
+             * @description The longest interval between two steps.
+             */
             longest_gap_us: number;
+            /** Format: int64 */
             memory_checks: number;
-            /** @description Iterations of its main loop. */
+            /**
+             * Format: int64
+             * @description Iterations of its main loop.
+             */
             steps: number;
         };
         /** @description Reply to Admin.HaSimulate. */
@@ -2803,6 +3481,7 @@ export interface components {
         /** @description Reply to Admin.HaStatus. */
         HaStatusReply: {
             admission_domain: boolean;
+            /** Format: int64 */
             admission_nodes: number;
             /** @description The admission settings. */
             admission_policy: string;
@@ -2833,6 +3512,49 @@ export interface components {
          * @enum {string}
          */
         HotGuest: "usual" | "slow" | "leave" | "stop" | "post-copy";
+        /** @description A host's static huge pages of one size. */
+        HugePagePool: {
+            /**
+             * Format: int64
+             * @description The part that is assigned to VMs.
+             */
+            committed_mib: number;
+            /**
+             * Format: int64
+             * @description The size of a page.
+             */
+            page_mib: number;
+            /**
+             * Format: int64
+             * @description The size of the pool.
+             */
+            total_mib: number;
+        };
+        /** @description A disk that still depends on an image. */
+        ImageDisk: {
+            /**
+             * Format: int64
+             * @description The disk's position in the VM's specification, from 0.
+             */
+            disk: number;
+            /** @description The image's name, or the path of a file on the nodes. */
+            image: string;
+            /** @description `copying`: the whole image must be copied before the VM can start. `filling`: the rest of the image is copied while the VM runs. `linked`: the disk keeps sharing the image. */
+            state: string;
+        };
+        /** @description The disks of a VM that still depend on an image. */
+        ImageDisks: {
+            disks: components["schemas"]["ImageDisk"][];
+            /**
+             * Format: int64
+             * @description The progress of that operation.
+             */
+            done_bytes: number;
+            /** @description The operation that fills them. Empty if there is none. */
+            operation: string;
+            /** Format: int64 */
+            total_bytes: number;
+        };
         /**
          * @description The type of an image.
          * @enum {string}
@@ -2844,7 +3566,10 @@ export interface components {
         };
         /** @description The progress of an upload or verification. */
         ImageProgress: {
-            /** @description The disk bytes covered so far. */
+            /**
+             * Format: int64
+             * @description The disk bytes covered so far.
+             */
             bytes: number;
             /** @description Set in the last message. */
             image: components["schemas"]["ImageView"] | null;
@@ -2862,6 +3587,7 @@ export interface components {
             path: string;
             /** @description The SHA-256 of its non-zero 64 KiB blocks, each preceded by its number. Empty during the import. */
             sha256: string;
+            /** Format: int64 */
             size_bytes: number;
             volume: string;
         };
@@ -2899,17 +3625,29 @@ export interface components {
         LeaseState: "unowned" | "held" | "frozen";
         /** @description A disk and its storage lease. */
         LeaseView: {
-            /** @description The time left of the holder's node lease. -1 if unknown. */
+            /**
+             * Format: int64
+             * @description The time left of the holder's node lease. -1 if unknown.
+             */
             expires_in_ms: number;
-            /** @description The requested size in bytes, while a resize is pending. Otherwise 0. */
+            /**
+             * Format: int64
+             * @description The requested size in bytes, while a resize is pending. Otherwise 0.
+             */
             grows_to: number;
             /** @description The node that owns the VM. */
             holder: string;
+            /** @description The image that the disk was created from. Empty for a blank disk. Unset if that is not known, as for a disk that was restored, attached, or created below format level 4. */
+            image: string | null;
             /** @description The file on the volume or, if it starts with `/`, the volume's block device. */
             path: string;
+            /** Format: int64 */
             size_bytes: number;
             state: components["schemas"]["LeaseState"];
-            /** @description The fencing token. */
+            /**
+             * Format: int64
+             * @description The fencing token.
+             */
             token: number;
             vm: string;
             volume: string;
@@ -2950,16 +3688,77 @@ export interface components {
              * @description The end of the interval.
              */
             at: string | null;
-            /** @description CPU utilization, where 1 is full load on all vCPUs. */
+            /**
+             * Format: double
+             * @description CPU use: the time for which the VM ran, where 1 is all of its vCPUs.
+             */
             cpu_load: number;
+            /** Format: int64 */
             disk_read_bytes_s: number;
+            /** Format: int64 */
             disk_written_bytes_s: number;
-            /** @description Resident memory. */
+            /**
+             * Format: int64
+             * @description Resident memory.
+             */
             memory_bytes: number;
+            /** Format: int64 */
             network_received_bytes_s: number;
+            /** Format: int64 */
             network_sent_bytes_s: number;
             /** @description The node that ran the VM. */
             node: string;
+        };
+        /** @description The SMTP server and the recipients of alerts. */
+        MailSettings: {
+            /** @description The CA certificates that verify the server, in PEM. Empty: those of the nodes' operating system. */
+            ca_pem: string;
+            /** @description The server's DNS name or IP address. */
+            host: string;
+            /**
+             * Format: int64
+             * @description 0: 587 for starttls, 465 for tls, and 25 for none.
+             */
+            port: number;
+            /** @description 1 to 32 addresses. */
+            recipients: string[];
+            /** @description starttls, tls or none. Empty: starttls. */
+            security: string;
+            /** @description The sender's address, optionally with a name: `Baton <baton@example.com>`. */
+            sender: string;
+            /** @description The account on the server. Empty: no authentication. */
+            user: string;
+        };
+        /** @description The SMTP server and the recipients of alerts. */
+        MailSettingsInput: {
+            /** @description The CA certificates that verify the server, in PEM. Empty: those of the nodes' operating system. */
+            ca_pem?: string;
+            /** @description The server's DNS name or IP address. */
+            host?: string;
+            /**
+             * Format: int64
+             * @description 0: 587 for starttls, 465 for tls, and 25 for none.
+             */
+            port?: number;
+            /** @description 1 to 32 addresses. */
+            recipients?: string[];
+            /** @description starttls, tls or none. Empty: starttls. */
+            security?: string;
+            /** @description The sender's address, optionally with a name: `Baton <baton@example.com>`. */
+            sender?: string;
+            /** @description The account on the server. Empty: no authentication. */
+            user?: string;
+        };
+        /** @description Reply to Mail.MailTest. */
+        MailTestReply: {
+            /** @description The node that sent the mail. */
+            node: string;
+            recipients: string[];
+        };
+        /** @description The stored mail settings. */
+        MailView: {
+            /** @description Unset if the cluster sends no mail. */
+            mail: components["schemas"]["MailSettings"] | null;
         };
         /** @description One sandbox measure, such as `seccomp`. */
         MeasureView: {
@@ -2983,18 +3782,33 @@ export interface components {
         MigrationView: {
             /** @description Who requested it. */
             actor: string;
-            /** @description The measured downtime. */
+            /**
+             * Format: int64
+             * @description The measured downtime.
+             */
             blackout_us: number;
             cancellable: boolean;
             /** @description What started it: a user, a drain, the balancer or a failback. */
             cause: string;
-            /** @description The time taken to claim the disks. */
+            /**
+             * Format: int64
+             * @description The time taken to claim the disks.
+             */
             claim_us: number;
-            /** @description The time from proposing the cutover to its commit. */
+            /**
+             * Format: int64
+             * @description The time from proposing the cutover to its commit.
+             */
             commit_us: number;
-            /** @description The Raft log entry that transferred ownership. */
+            /**
+             * Format: int64
+             * @description The Raft log entry that transferred ownership.
+             */
             cutover_index: number;
-            /** @description The rate at which the guest modifies memory. */
+            /**
+             * Format: int64
+             * @description The rate at which the guest modifies memory.
+             */
             dirty_bytes_s: number;
             /** @description Set during a storage migration. Disks are copied before memory. */
             disks: components["schemas"]["DiskCopyView"] | null;
@@ -3008,36 +3822,59 @@ export interface components {
             in_place: boolean;
             /** @description Whether that link is down now. */
             link_away: boolean;
-            /** @description How often the link to the destination was lost during the memory copy. */
+            /**
+             * Format: int64
+             * @description How often the link to the destination was lost during the memory copy.
+             */
             links_lost: number;
             /** @description Whether both nodes have reported their measurements. The fields from `same_host` to `zero_pages` are valid only then. */
             measured: boolean;
+            /** Format: int64 */
             memory_total_bytes: number;
             /** @description Why an unfinished move cannot continue at present. */
             obstacle: string;
-            /** @description The number of memory pages transferred. */
+            /**
+             * Format: int64
+             * @description The number of memory pages transferred.
+             */
             pages: number;
             /** @description The steps of the downtime, in order. */
             parts: components["schemas"]["Part"][];
-            /** @description The source's estimate of the downtime. */
+            /**
+             * Format: int64
+             * @description The source's estimate of the downtime.
+             */
             predicted_blackout_us: number;
             /** Format: date-time */
             queued_at: string | null;
-            /** @description The transfer rate. */
+            /**
+             * Format: int64
+             * @description The transfer rate.
+             */
             rate_bytes_s: number;
             /** @description Why it was aborted. */
             reason: string;
-            /** @description The memory that is still to be sent. */
+            /**
+             * Format: int64
+             * @description The memory that is still to be sent.
+             */
             remaining_bytes: number;
             /** @description The other cluster, for a move between clusters. */
             remote: string;
-            /** @description The current round of memory copying. */
+            /**
+             * Format: int64
+             * @description The current round of memory copying.
+             */
             round: number;
             rounds: components["schemas"]["RoundView"][];
             /** @description Whether source and destination ran on the same host. */
             same_host: boolean;
+            /** Format: int64 */
             sent_bytes: number;
-            /** @description How much the guest's vCPUs are throttled. */
+            /**
+             * Format: int64
+             * @description How much the guest's vCPUs are throttled.
+             */
             slowed_percent: number;
             /** @description For display: setup, memory copy, modified pages, storage handover, resume, network cleanup or done. */
             stage: string;
@@ -3048,11 +3885,20 @@ export interface components {
             stopped: boolean;
             /** @description The destination node. */
             to: string;
-            /** @description The destination's fencing token. */
+            /**
+             * Format: int64
+             * @description The destination's fencing token.
+             */
             token_after: number;
-            /** @description The source's fencing token. */
+            /**
+             * Format: int64
+             * @description The source's fencing token.
+             */
             token_before: number;
-            /** @description The measured duration. */
+            /**
+             * Format: int64
+             * @description The measured duration.
+             */
             total_us: number;
             /** @description The transport in use. USUAL if the migration has not started, or none was recorded. */
             transport: components["schemas"]["Transport"];
@@ -3061,12 +3907,16 @@ export interface components {
             vm: string;
             /** @description Why the source ended the copy rounds and paused the guest. */
             why_stopped_copying: string;
-            /** @description The number of pages that were all zeroes. */
+            /**
+             * Format: int64
+             * @description The number of pages that were all zeroes.
+             */
             zero_pages: number;
         };
         /** @description The sandbox of one VM's monitor, the `vmm` process that runs or supervises the VM. */
         MonitorCheck: {
             measures: components["schemas"]["MeasureView"][];
+            /** Format: int64 */
             pid: number;
             vm: string;
         };
@@ -3081,7 +3931,10 @@ export interface components {
             name: string;
             /** @description The VLAN of its guests. */
             vlan: number | null;
-            /** @description The number of VMs that use it. Replies only. */
+            /**
+             * Format: int64
+             * @description The number of VMs that use it. Replies only.
+             */
             vms: number;
         };
         /** @description A named VM network. */
@@ -3095,7 +3948,10 @@ export interface components {
             name?: string;
             /** @description The VLAN of its guests. */
             vlan?: number | null;
-            /** @description The number of VMs that use it. Replies only. */
+            /**
+             * Format: int64
+             * @description The number of VMs that use it. Replies only.
+             */
             vms?: number;
         };
         /** @description Reply to Admin.NetworkList. */
@@ -3123,6 +3979,10 @@ export interface components {
             model: components["schemas"]["NicModel"];
             /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
             mtu: number | null;
+            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
+            rate_bytes_s: number | null;
+            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            trunks: string | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
             vlan: number | null;
         };
@@ -3140,6 +4000,10 @@ export interface components {
             model?: components["schemas"]["NicModel"];
             /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
             mtu?: number | null;
+            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
+            rate_bytes_s?: number | null;
+            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            trunks?: string | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
             vlan?: number | null;
         };
@@ -3161,12 +4025,28 @@ export interface components {
             monitors: components["schemas"]["MonitorCheck"][];
             node: string;
         };
+        /** @description Reply to History.NodeHistory. */
+        NodeHistoryReply: {
+            /** @description Oldest first. There are none for times at which the node's daemon did not run. */
+            samples: components["schemas"]["NodeSample"][];
+            /**
+             * Format: int64
+             * @description The interval between samples.
+             */
+            step_s: number;
+        };
         /** @description A node's version and the format levels that it supports. */
         NodeLevels: {
-            /** @description The highest level. */
+            /**
+             * Format: int64
+             * @description The highest level.
+             */
             newest: number;
             node: string;
-            /** @description The lowest level. */
+            /**
+             * Format: int64
+             * @description The lowest level.
+             */
             oldest: number;
             state: components["schemas"]["NodeState"];
             version: string;
@@ -3174,6 +4054,38 @@ export interface components {
         /** @description Reply to Admin.NodeList. */
         NodeListReply: {
             nodes: components["schemas"]["NodeView"][];
+        };
+        /** @description A host's average resource usage during one interval. */
+        NodeSample: {
+            /**
+             * Format: date-time
+             * @description The time of the last measurement in the interval.
+             */
+            at: string | null;
+            /**
+             * Format: double
+             * @description The time for which any program ran, where 1 is all of the host's CPUs.
+             */
+            cpu_use: number;
+            /**
+             * Format: double
+             * @description The time for which its VMs were ready to run but had no CPU, on the same scale. It can exceed 1.
+             */
+            cpu_wait: number;
+            /** Format: int64 */
+            memory_total_bytes: number;
+            /**
+             * Format: int64
+             * @description The memory that is not available to new programs.
+             */
+            memory_used_bytes: number;
+            /**
+             * Format: int64
+             * @description The traffic of its physical interfaces.
+             */
+            network_received_bytes_s: number;
+            /** Format: int64 */
+            network_sent_bytes_s: number;
         };
         /**
          * @description The state of a node.
@@ -3189,12 +4101,21 @@ export interface components {
         NodeView: {
             /** @description The address of its API, as host:port. */
             address: string;
-            /** @description CPU utilization, where 1 is full load. */
+            /**
+             * Format: double
+             * @description The CPU demand of its VMs, where 1 is all offered CPUs: the time that they run or wait to run.
+             */
             cpu_load: number;
             cpu_model: string;
             cpu_vendor: string;
-            /** @description The logical CPUs that it offers to VMs. */
+            /**
+             * Format: int64
+             * @description The logical CPUs that it offers to VMs.
+             */
             cpus: number;
+            /** @description Its pools of static huge pages, which the other memory figures do not include. */
+            huge_pages: components["schemas"]["HugePagePool"][];
+            /** Format: int64 */
             id: number;
             /** @description Changes at every boot of its host. */
             incarnation: string;
@@ -3204,19 +4125,39 @@ export interface components {
             };
             /** @description Whether it is the Raft leader. */
             leader: boolean;
-            /** @description The least time that its lease had left at a recent renewal. -1 if unknown. */
+            /**
+             * Format: int64
+             * @description The least time that its lease had left at a recent renewal. -1 if unknown.
+             */
             lease_slack_ms: number;
             /** @description Its links to the cluster networks, most preferred first. */
             links: components["schemas"]["LinkView"][];
-            /** @description The memory assigned to VMs. */
+            /**
+             * Format: int64
+             * @description The memory assigned to VMs.
+             */
             memory_committed_mib: number;
-            /** @description The memory that it offers to VMs. */
+            /**
+             * Format: int64
+             * @description The most memory that may be assigned to VMs: `memory_mib` less the reserve, plus overcommit.
+             */
+            memory_limit_mib: number;
+            /**
+             * Format: int64
+             * @description The memory that it offers to VMs.
+             */
             memory_mib: number;
             /** @description The transport for outgoing migrations, from its own configuration. */
             migration_transport: components["schemas"]["Transport"];
-            /** @description The number of active migrations to it. */
+            /**
+             * Format: int64
+             * @description The number of active migrations to it.
+             */
             migrations_in: number;
-            /** @description The number of active migrations from it. */
+            /**
+             * Format: int64
+             * @description The number of active migrations from it.
+             */
             migrations_out: number;
             name: string;
             /** @description Remarks about its state, for display. */
@@ -3228,10 +4169,16 @@ export interface components {
             /** @description VMs that run elsewhere and still fetch memory from this node (post-copy). They fail if it does. */
             serves: string[];
             state: components["schemas"]["NodeState"];
-            /** @description The vCPUs assigned to VMs. */
+            /**
+             * Format: int64
+             * @description The vCPUs assigned to VMs.
+             */
             vcpus_committed: number;
             version: string;
-            /** @description The number of VMs on it. */
+            /**
+             * Format: int64
+             * @description The number of VMs on it.
+             */
             vms: number;
         };
         /** @description An OpenID Connect provider. */
@@ -3286,13 +4233,19 @@ export interface components {
         OperationView: {
             /** @description Who started it. */
             actor: string;
-            /** @description How often it was assigned to a node. */
+            /**
+             * Format: int64
+             * @description How often it was assigned to a node.
+             */
             attempts: number;
             /** @description The backup that it creates or reads. */
             backup: string;
             /** @description What it does, in words. */
             description: string;
-            /** @description Disk bytes covered so far, including holes. */
+            /**
+             * Format: int64
+             * @description Disk bytes covered so far, including holes.
+             */
             done_bytes: number;
             /** Format: date-time */
             ended_at: string | null;
@@ -3302,7 +4255,7 @@ export interface components {
             error_code: string;
             /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
             id: string;
-            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, vm-import, move-storage, shutdown, apply, validate, migration or drain. */
+            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, image-create, image-download, vm-import, move-storage, shutdown, apply, validate, migration or drain. */
             kind: string;
             /** @description The node that works on it. */
             node: string;
@@ -3312,7 +4265,10 @@ export interface components {
             state: string;
             /** @description The result of an operation that succeeded. */
             summary: string;
-            /** @description 0 if unknown. */
+            /**
+             * Format: int64
+             * @description 0 if unknown.
+             */
             total_bytes: number;
             /** @description Set while the operation is running and needs its client. */
             transfer: components["schemas"]["ClientTransfer"] | null;
@@ -3339,7 +4295,10 @@ export interface components {
         /** @description One step of a migration's downtime. */
         Part: {
             name: string;
-            /** @description Its duration in microseconds. */
+            /**
+             * Format: int64
+             * @description Its duration in microseconds.
+             */
             us: number;
         };
         /** @description A VM that cannot run on a storage lease. */
@@ -3382,14 +4341,20 @@ export interface components {
         QuotaView: {
             quota: components["schemas"]["Quota"] | null;
             tag: string;
+            /** Format: int64 */
             used_memory_mib: number;
+            /** Format: int64 */
             used_storage_bytes: number;
+            /** Format: int64 */
             used_vcpus: number;
         };
         /** @description A node that reaches a volume through another node. */
         RedirectedNode: {
             node: string;
-            /** @description When the redirection began, in milliseconds since the Unix epoch. */
+            /**
+             * Format: int64
+             * @description When the redirection began, in milliseconds since the Unix epoch.
+             */
             since_ms: number;
             /** @description The node that relays its I/O. */
             through: string;
@@ -3422,10 +4387,14 @@ export interface components {
         };
         /** @description The plan for one VM. */
         RemoteMove: {
-            /** @description The size of the disks that are copied. */
+            /**
+             * Format: int64
+             * @description The size of the disks that are copied.
+             */
             copied_bytes: number;
             /** @description What becomes of each volume, network and image. */
             mappings: string[];
+            /** Format: int64 */
             memory_mib: number;
             /** @description The migration, if this request queued one. */
             migration: string;
@@ -3455,6 +4424,7 @@ export interface components {
             error: string;
             /** @description What this cluster's VMs may use there. Set if it is online, as are the fields below. */
             granted: components["schemas"]["Allowance"] | null;
+            /** Format: int64 */
             level: number;
             load: components["schemas"]["ClusterLoad"] | null;
             name: string;
@@ -3467,16 +4437,24 @@ export interface components {
         };
         /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
         Retention: {
+            /** Format: int64 */
             daily: number;
+            /** Format: int64 */
             last: number;
+            /** Format: int64 */
             monthly: number;
+            /** Format: int64 */
             weekly: number;
         };
         /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
         RetentionInput: {
+            /** Format: int64 */
             daily?: number;
+            /** Format: int64 */
             last?: number;
+            /** Format: int64 */
             monthly?: number;
+            /** Format: int64 */
             weekly?: number;
         };
         /** @description A root certificate. */
@@ -3492,12 +4470,20 @@ export interface components {
         };
         /** @description One round of memory copying. */
         RoundView: {
+            /** Format: int64 */
             bytes: number;
-            /** @description The pages that were modified and remained to be sent when the round ended. */
+            /**
+             * Format: int64
+             * @description The pages that were modified and remained to be sent when the round ended.
+             */
             dirty_pages_after: number;
+            /** Format: int64 */
             duration_us: number;
+            /** Format: int64 */
             number: number;
+            /** Format: int64 */
             pages: number;
+            /** Format: int64 */
             zero_pages: number;
         };
         /** @description A placement rule. */
@@ -3599,32 +4585,61 @@ export interface components {
              * @description When the last backup succeeded or, if that one is lost, the time of the newest intact one. 0 if there is none.
              */
             succeeded_at: string | null;
+            /**
+             * Format: date-time
+             * @description When a scheduled verification last found all backups of the VM intact. 0 if none has.
+             */
+            verified_at: string | null;
+            /** @description Why the last scheduled verification failed. */
+            verify_error: string;
             vm: string;
         };
         /** @description Which VMs to back up, where and how often. */
         ScheduleSpec: {
-            /** @description 10 seconds to 366 days. */
+            /**
+             * Format: int64
+             * @description 10 seconds to 366 days.
+             */
             every_s: number;
-            /** @description Backups are due at this offset from the Unix epoch, plus any number of intervals. */
+            /**
+             * Format: int64
+             * @description Backups are due at this offset from the Unix epoch, plus any number of intervals.
+             */
             offset_s: number;
             /** @description Applies only to this schedule's backups. */
             retention: components["schemas"]["Retention"] | null;
             /** @description Also every VM with one of these tags. */
             tags: string[];
+            /**
+             * Format: int64
+             * @description The interval at which all backups of each VM on the volume are verified; 0 for never. Needs format level 4.
+             */
+            verify_every_s: number;
             vms: string[];
             /** @description The volume that receives the backups. */
             volume: string;
         };
         /** @description Which VMs to back up, where and how often. */
         ScheduleSpecInput: {
-            /** @description 10 seconds to 366 days. */
+            /**
+             * Format: int64
+             * @description 10 seconds to 366 days.
+             */
             every_s?: number;
-            /** @description Backups are due at this offset from the Unix epoch, plus any number of intervals. */
+            /**
+             * Format: int64
+             * @description Backups are due at this offset from the Unix epoch, plus any number of intervals.
+             */
             offset_s?: number;
             /** @description Applies only to this schedule's backups. */
             retention?: components["schemas"]["RetentionInput"] | null;
             /** @description Also every VM with one of these tags. */
             tags?: string[];
+            /**
+             * Format: int64
+             * @description The interval at which all backups of each VM on the volume are verified; 0 for never. Needs format level 4.
+             */
+            verify_every_s?: number;
             vms?: string[];
             /** @description The volume that receives the backups. */
             volume?: string;
@@ -3687,20 +4702,32 @@ export interface components {
         };
         /** @description The test guest, which continuously writes and verifies its memory and its first disk. */
         SelfCheckBoot: {
-            /** @description The rate at which it writes memory, in MiB/s. */
+            /**
+             * Format: int64
+             * @description The rate at which it writes memory, in MiB/s.
+             */
             dirty_mib_s: number;
             /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
             overwrite_disks: boolean;
-            /** @description The amount of memory that it writes and verifies. */
+            /**
+             * Format: int64
+             * @description The amount of memory that it writes and verifies.
+             */
             working_set_mib: number;
         };
         /** @description The test guest, which continuously writes and verifies its memory and its first disk. */
         SelfCheckBootInput: {
-            /** @description The rate at which it writes memory, in MiB/s. */
+            /**
+             * Format: int64
+             * @description The rate at which it writes memory, in MiB/s.
+             */
             dirty_mib_s?: number;
             /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
             overwrite_disks?: boolean;
-            /** @description The amount of memory that it writes and verifies. */
+            /**
+             * Format: int64
+             * @description The amount of memory that it writes and verifies.
+             */
             working_set_mib?: number;
         };
         /** @description An authenticated caller. */
@@ -3776,6 +4803,8 @@ export interface components {
             losses_max: number | null;
             /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
             lost_ms: number | null;
+            /** @description The memory that VMs may be assigned on a node, relative to the memory that it offers. Allowed values: 100 to 400. */
+            memory_overcommit_percent: number | null;
             /** @description Memory that placement leaves free on every node. Allowed values: 0 or more. */
             memory_reserve_mib: number | null;
             /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
@@ -3865,6 +4894,8 @@ export interface components {
             losses_max?: number | null;
             /** @description How long after its last reply to a node the leader declares it lost. Allowed values: `freeze_ms` plus 20% (at least 500 more) to 900000. */
             lost_ms?: number | null;
+            /** @description The memory that VMs may be assigned on a node, relative to the memory that it offers. Allowed values: 100 to 400. */
+            memory_overcommit_percent?: number | null;
             /** @description Memory that placement leaves free on every node. Allowed values: 0 or more. */
             memory_reserve_mib?: number | null;
             /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
@@ -3907,6 +4938,71 @@ export interface components {
             /** @description Unset if the cluster has no provider. A node then uses the `[oidc]` table of its configuration file. */
             oidc: components["schemas"]["OidcSettings"] | null;
         };
+        /** @description Reply to Templates.SnapshotScheduleList. */
+        SnapshotScheduleListReply: {
+            schedules: components["schemas"]["SnapshotScheduleView"][];
+        };
+        /** @description The state of one VM's scheduled snapshots. */
+        SnapshotScheduleResult: {
+            /** @description Why the last attempt was refused. */
+            error: string;
+            /**
+             * Format: date-time
+             * @description When the last snapshot was requested. 0 if there is none.
+             */
+            succeeded_at: string | null;
+            vm: string;
+        };
+        /** @description Which VMs get snapshots, how often, and how many are kept. */
+        SnapshotScheduleSpec: {
+            /**
+             * Format: int64
+             * @description 10 seconds to 366 days.
+             */
+            every_s: number;
+            /**
+             * Format: int64
+             * @description Snapshots are due at this offset from the Unix epoch, plus any number of intervals.
+             */
+            offset_s: number;
+            /** @description Applies only to this schedule's snapshots. The rules may keep 28 together. */
+            retention: components["schemas"]["Retention"] | null;
+            /** @description Also every VM with one of these tags. */
+            tags: string[];
+            vms: string[];
+        };
+        /** @description Which VMs get snapshots, how often, and how many are kept. */
+        SnapshotScheduleSpecInput: {
+            /**
+             * Format: int64
+             * @description 10 seconds to 366 days.
+             */
+            every_s?: number;
+            /**
+             * Format: int64
+             * @description Snapshots are due at this offset from the Unix epoch, plus any number of intervals.
+             */
+            offset_s?: number;
+            /** @description Applies only to this schedule's snapshots. The rules may keep 28 together. */
+            retention?: components["schemas"]["RetentionInput"] | null;
+            /** @description Also every VM with one of these tags. */
+            tags?: string[];
+            vms?: string[];
+        };
+        /** @description A snapshot schedule and its latest results. */
+        SnapshotScheduleView: {
+            /** @description VMs of the definition that were deleted or moved away. They are covered again when they return. */
+            absent_vms: string[];
+            name: string;
+            /**
+             * Format: date-time
+             * @description When the next snapshots are due.
+             */
+            next_at: string | null;
+            /** @description One for each VM that the schedule covers. */
+            results: components["schemas"]["SnapshotScheduleResult"][];
+            spec: components["schemas"]["SnapshotScheduleSpec"] | null;
+        };
         /** @description A snapshot of all disks of a VM. */
         SnapshotView: {
             /**
@@ -3918,12 +5014,21 @@ export interface components {
             changes_only: boolean;
             /** @description Deleted, but not merged or freed yet. Listed only by VmSnapshot with SNAPSHOT_ACTION_MEASURE. */
             deleting: boolean;
+            /** @description A user's text. */
+            description: string;
+            /** @description The numbers of the disks that have grown since. A revert keeps their size, and zeroes the added part. */
+            grown_disks: number[];
+            /** Format: int64 */
             id: number;
+            /** @description The numbers of the VM's disks that were added later. A revert leaves them unchanged. */
+            later_disks: number[];
             /** @description Whether it includes the VM's memory. */
             memory: boolean;
             name: string;
             /** @description Whether the guest agent froze the file systems. Unset if no freeze was attempted or recorded, as for a stopped VM. */
             quiesced: boolean | null;
+            /** @description The schedule that took it, and that deletes it when it expires. */
+            schedule: string;
             /** @description False while it is pending. */
             taken: boolean;
             /** @description Created for one backup or clone. */
@@ -3977,20 +5082,30 @@ export interface components {
         /** @description Reply to Admin.TrashList. */
         TrashListReply: {
             files: components["schemas"]["TrashedFile"][];
-            /** @description The setting `trash_retention_s`. */
+            /**
+             * Format: int64
+             * @description The setting `trash_retention_s`.
+             */
             retention_s: number;
         };
         /** @description A file in the trash. */
         TrashedFile: {
             /** Format: date-time */
             deleted_at: string | null;
-            /** @description The log index of its deletion, which all disks of a deleted VM share. */
+            /**
+             * Format: int64
+             * @description The log index of its deletion, which all disks of a deleted VM share.
+             */
             deletion: number;
-            /** @description The approximate time until it is deleted permanently. That happens earlier if the volume is almost full. */
+            /**
+             * Format: int64
+             * @description The approximate time until it is deleted permanently. That happens earlier if the volume is almost full.
+             */
             expires_in_s: number;
             path: string;
-            /** @description Why it is in the trash: `vm-deleted`, `disk-moved` or `file-deleted`. */
+            /** @description Why it is in the trash: `vm-deleted`, `disk-replaced`, `disk-moved` or `file-deleted`. */
             reason: string;
+            /** Format: int64 */
             size_bytes: number;
             /** @description The VM that owned it, or the user who deleted an orphaned file. */
             vm: string;
@@ -4008,15 +5123,24 @@ export interface components {
         };
         /** @description The format levels of the cluster and its nodes. */
         UpgradeStatusReply: {
-            /** @description The highest level that all nodes support. */
+            /**
+             * Format: int64
+             * @description The highest level that all nodes support.
+             */
             common: number;
-            /** @description The cluster's current level. */
+            /**
+             * Format: int64
+             * @description The cluster's current level.
+             */
             level: number;
             nodes: components["schemas"]["NodeLevels"][];
         };
         /** @description The progress of one disk of an upload. */
         UploadedDisk: {
-            /** @description Everything before this offset is on stable storage. */
+            /**
+             * Format: int64
+             * @description Everything before this offset is on stable storage.
+             */
             checkpoint: number;
             complete: boolean;
         };
@@ -4030,13 +5154,19 @@ export interface components {
             /** @description Whether the user has a second factor. */
             has_totp: boolean;
             name: string;
-            /** @description The number of unused recovery codes. */
+            /**
+             * Format: int64
+             * @description The number of unused recovery codes.
+             */
             recovery_codes: number;
             /** @description Whether the user must have one. */
             require_totp: boolean;
             /** @description viewer, operator or admin. */
             role: string;
-            /** @description The number of open sessions. */
+            /**
+             * Format: int64
+             * @description The number of open sessions.
+             */
             sessions: number;
             /** @description If not empty, the user can access only VMs with one of these tags. */
             tags: string[];
@@ -4063,10 +5193,15 @@ export interface components {
         };
         /** @description A VM backup. */
         VmBackupView: {
-            /** @description The space that its own files occupy. */
+            /**
+             * Format: int64
+             * @description The space that its own files occupy.
+             */
             file_bytes: number;
             /** @description Whether it needs no other backup. */
             full: boolean;
+            /** @description The ID of the key that it is encrypted with, if any. */
+            key_id: string;
             /** @description With `backup`. */
             manifest_json: string;
             name: string;
@@ -4108,6 +5243,36 @@ export interface components {
             problem: string;
             spec: components["schemas"]["VmSpec"] | null;
         };
+        /** @description Reply to Disks.VmDiskList. */
+        VmDiskListReply: {
+            disks: components["schemas"]["VmDiskView"][];
+        };
+        /** @description A disk of a VM. */
+        VmDiskView: {
+            /** @description False while it waits for a hot-plug or for the VM's next start. */
+            attached: boolean;
+            /**
+             * Format: int64
+             * @description The VM's revision.
+             */
+            defined: number;
+            /** @description The image that it was created from. Empty for a blank disk, and unset if that is not known. */
+            image: string | null;
+            /** @description Its serial number. */
+            name: string;
+            /** @description Its configuration, with the size that it is growing to. */
+            spec: components["schemas"]["DiskSpec"] | null;
+        };
+        /** @description Reply to History.VmHistory. */
+        VmHistoryReply: {
+            /** @description Oldest first. There are none for times at which the VM did not run. */
+            samples: components["schemas"]["VmSample"][];
+            /**
+             * Format: int64
+             * @description The interval between samples.
+             */
+            step_s: number;
+        };
         /** @description Reply to Admin.VmList. */
         VmListReply: {
             next_page: string;
@@ -4117,7 +5282,10 @@ export interface components {
         VmLoadReply: {
             /** @description Oldest first. There are none for times at which the VM did not run. */
             samples: components["schemas"]["LoadSample"][];
-            /** @description The interval between samples. */
+            /**
+             * Format: int64
+             * @description The interval between samples.
+             */
             step_s: number;
         };
         /** @description Reply to Remotes.VmMigrateRemote. */
@@ -4132,22 +5300,37 @@ export interface components {
             checks: components["schemas"]["Check"][];
             /** @description The queued migration. Unset in a dry run. */
             migration: components["schemas"]["MigrationView"] | null;
-            /** @description The downtime target that applies to this migration. It is not an estimate. */
+            /**
+             * Format: int64
+             * @description The downtime target that applies to this migration. It is not an estimate.
+             */
             predicted_blackout_ms: number;
             /** @description The basis of `predicted_ms`, for display. */
             predicted_from: string;
-            /** @description The estimated duration. */
+            /**
+             * Format: int64
+             * @description The estimated duration.
+             */
             predicted_ms: number;
             /** @description Findings that do not prevent the migration, such as a requested option that cannot be honored. */
             warnings: string[];
         };
         /** @description Request for Admin.VmMigrate. */
         VmMigrateRequestInput: {
-            /** @description The bandwidth limit. 0: only the node's limit applies. */
+            /**
+             * Format: int64
+             * @description The bandwidth limit. 0: only the node's limit applies.
+             */
             bandwidth_max_bytes_s?: number;
-            /** @description The number of connections. 0: the cluster setting. */
+            /**
+             * Format: int64
+             * @description The number of connections. 0: the cluster setting.
+             */
             channels?: number;
-            /** @description The downtime target. 0: the VM's setting, then the cluster's. */
+            /**
+             * Format: int64
+             * @description The downtime target. 0: the VM's setting, then the cluster's.
+             */
             downtime_max_ms?: number;
             /** @description Only run the checks. */
             dry_run?: boolean;
@@ -4163,7 +5346,10 @@ export interface components {
         };
         /** @description What a real or simulated failure does to one VM. */
         VmOutcome: {
-            /** @description In a report: the time from the loss to its restart. */
+            /**
+             * Format: int64
+             * @description In a report: the time from the loss to its restart.
+             */
             after_ms: number;
             /** @description Its new node. */
             node: string;
@@ -4172,6 +5358,39 @@ export interface components {
             /** @description Why it does not restart. */
             reason: string;
             vm: string;
+        };
+        /** @description A VM's average resource usage during one interval. */
+        VmSample: {
+            /**
+             * Format: date-time
+             * @description The time of the last measurement in the interval.
+             */
+            at: string | null;
+            /**
+             * Format: double
+             * @description The time for which the VM ran, where 1 is all of its vCPUs.
+             */
+            cpu_use: number;
+            /**
+             * Format: double
+             * @description The time for which the VM was ready to run but had no host CPU, on the same scale.
+             */
+            cpu_wait: number;
+            /** Format: int64 */
+            disk_read_bytes_s: number;
+            /** Format: int64 */
+            disk_written_bytes_s: number;
+            /**
+             * Format: int64
+             * @description Resident memory.
+             */
+            memory_bytes: number;
+            /** Format: int64 */
+            network_received_bytes_s: number;
+            /** Format: int64 */
+            network_sent_bytes_s: number;
+            /** @description The last node that ran the VM in the interval. */
+            node: string;
         };
         /** @description A VM's configuration. docs/vm-spec.md is generated from the comments of this message and those that it contains. */
         VmSpec: {
@@ -4195,7 +5414,10 @@ export interface components {
             failover: boolean | null;
             /** @description The convergence policy, for a guest that writes memory faster than a migration can copy it. */
             hot_guest: components["schemas"]["HotGuest"];
-            /** @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it. */
+            /**
+             * Format: int64
+             * @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it.
+             */
             memory_mib: number;
             /** @description How live migrations transfer its memory. */
             migration_transport: components["schemas"]["Transport"];
@@ -4203,6 +5425,8 @@ export interface components {
             nic_slots: number[];
             /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
             nics: components["schemas"]["NicSpec"][];
+            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Default: the VM's current notes; an empty text removes them. Needs format level 4. */
+            notes: string | null;
             /** @description The action when the guest or its VMM process crashes. */
             on_crash: components["schemas"]["OnEnd"];
             /** @description The action when the lease of the VM's node expires. */
@@ -4223,7 +5447,10 @@ export interface components {
             tags: string[];
             /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster, and the guest's never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
             uuid: string | null;
-            /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
+            /**
+             * Format: int64
+             * @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it.
+             */
             vcpus: number;
             /** @description For tests: a file on the host to which the test guest's flushed sequence numbers are appended. Needs the admin role. */
             witness: string | null;
@@ -4250,7 +5477,10 @@ export interface components {
             failover?: boolean | null;
             /** @description The convergence policy, for a guest that writes memory faster than a migration can copy it. */
             hot_guest?: components["schemas"]["HotGuest"];
-            /** @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it. */
+            /**
+             * Format: int64
+             * @description The memory size: 16 MiB to 1 TiB. Required, unless `os_defaults` sets it.
+             */
             memory_mib?: number;
             /** @description How live migrations transfer its memory. */
             migration_transport?: components["schemas"]["Transport"];
@@ -4258,6 +5488,8 @@ export interface components {
             nic_slots?: number[];
             /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
             nics?: components["schemas"]["NicSpecInput"][];
+            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Default: the VM's current notes; an empty text removes them. Needs format level 4. */
+            notes?: string | null;
             /** @description The action when the guest or its VMM process crashes. */
             on_crash?: components["schemas"]["OnEnd"];
             /** @description The action when the lease of the VM's node expires. */
@@ -4278,7 +5510,10 @@ export interface components {
             tags?: string[];
             /** @description The SMBIOS UUID and cloud-init instance ID. It is unique in the cluster, and the guest's never changes. Default: the VM's current one, or a random one for a new VM. Needs format level 3. */
             uuid?: string | null;
-            /** @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it. */
+            /**
+             * Format: int64
+             * @description The number of vCPUs: 1 to 32, or up to 256 on QEMU with hardware revision 2 or later. Required, unless `os_defaults` sets it.
+             */
             vcpus?: number;
             /** @description For tests: a file on the host to which the test guest's flushed sequence numbers are appended. Needs the admin role. */
             witness?: string | null;
@@ -4294,15 +5529,26 @@ export interface components {
             addresses: string[];
             /** @description Whether a guest agent responds. */
             agent: boolean;
-            /** @description The memory that the balloon should leave to the guest. 0: all of it. */
+            /**
+             * Format: int64
+             * @description The memory that the balloon should leave to the guest. 0: all of it.
+             */
             balloon_mib: number;
             /** @description The reason for that change, such as "start" or "live migration". */
             cause: string;
+            /** @description The cloud-init data for its next start, with `options` in place of the text that they generated. Unset in a list of VMs, and if the caller may not read user data. */
+            cloud_init: components["schemas"]["CloudInit"] | null;
             /** @description Why that action or change failed. Otherwise empty. */
             could_not: string;
-            /** @description Its CPU demand, where 1 is one CPU: the time that it runs or waits to run, averaged over `balance_hold_s`. */
+            /**
+             * Format: double
+             * @description Its CPU demand, where 1 is one CPU: the time that it runs or waits to run, averaged over `balance_hold_s`.
+             */
             cpu_load: number;
-            /** @description The Raft log entry that last changed its configuration. Pass it to VmSet or VmApply to detect concurrent changes. */
+            /**
+             * Format: int64
+             * @description The Raft log entry that last changed its configuration. Pass it to VmSet or VmApply to detect concurrent changes.
+             */
             defined: number;
             /** @description The requested state: running or stopped. */
             desired: string;
@@ -4311,7 +5557,10 @@ export interface components {
             /** @description Identifies the current export of its disks. Unset below level 3. */
             export: number | null;
             failover: boolean;
-            /** @description The same for the file system freeze timeout. */
+            /**
+             * Format: int64
+             * @description The same for the file system freeze timeout.
+             */
             freeze_timeout_s: number;
             /** @description The report of the self-checking test guest, if it runs that. */
             guest: components["schemas"]["GuestView"] | null;
@@ -4321,23 +5570,34 @@ export interface components {
             hotplug_failure: string;
             /** @description The changes in `next` that are being applied while it runs, as "disk VOLUME:FILE" or "nic MAC". A removal is listed until the guest releases the device. */
             hotplugging: string[];
+            /** Format: int64 */
             id: number;
+            /** @description The disks that still depend on an image. Unset if there are none. */
+            image_disks: components["schemas"]["ImageDisks"] | null;
+            /** Format: int64 */
             memory_mib: number;
             /** @description The node that still holds part of its memory (post-copy). Otherwise empty. */
             memory_on: string;
             /** @description Its queued or active migration, if any. */
             migration: components["schemas"]["MigrationView"] | null;
-            /** @description The process ID of its monitor on `node`. */
+            /**
+             * Format: int64
+             * @description The process ID of its monitor on `node`.
+             */
             monitor_pid: number;
             name: string;
             /** @description Its configuration from the next start on, if that differs from `spec`. */
             next: components["schemas"]["VmSpec"] | null;
             /** @description The node that owns it. Empty if there is none. */
             node: string;
-            /** @description The physical address width. 0: QEMU's default. */
+            /**
+             * Format: int64
+             * @description The physical address width. 0: QEMU's default.
+             */
             phys_bits: number;
             /** @description The progress of creating or growing the disk files of a stopped VM. Empty when that has ended. */
             preparing: string;
+            /** Format: int64 */
             priority: number;
             /** @description The QEMU CPU model of its last start. Empty: all features of its node. */
             qemu_cpu: string;
@@ -4353,23 +5613,36 @@ export interface components {
             reverts_to: string;
             /** @description Its last run ended in a power-off because the guest did not shut down in time. */
             shutdown_timed_out: boolean;
-            /** @description The shutdown timeout in effect, with the default applied. 0 unless it runs on QEMU. */
+            /**
+             * Format: int64
+             * @description The shutdown timeout in effect, with the default applied. 0 unless it runs on QEMU.
+             */
             shutdown_timeout_s: number;
-            /** @description The Raft log entry that last changed its ownership. */
+            /**
+             * Format: int64
+             * @description The Raft log entry that last changed its ownership.
+             */
             since_index: number;
             /** @description Oldest first. */
             snapshots: components["schemas"]["SnapshotView"][];
             /** @description Its current configuration. */
             spec: components["schemas"]["VmSpec"] | null;
-            /** @description For a QEMU guest: the Raft log entry that last started it. A migration does not count as a start. */
+            /**
+             * Format: int64
+             * @description For a QEMU guest: the Raft log entry that last started it. A migration does not count as a start.
+             */
             started: number;
             state: components["schemas"]["VmState"];
             /** @description Why the guest is waiting for storage, such as a full or read-only volume, and what to do. Otherwise empty. */
             storage_says: string;
-            /** @description Its current fencing token. */
+            /**
+             * Format: int64
+             * @description Its current fencing token.
+             */
             token: number;
             /** @description Why a stopped VM's disk files are missing or smaller than requested, and what to do. Empty while `preparing` is set. */
             unprepared: string;
+            /** Format: int64 */
             vcpus: number;
             /** @description Conditions that degrade the VM, each with its remedy. Those about other nodes are omitted from a list of all VMs. */
             warnings: string[];
@@ -4397,9 +5670,13 @@ export interface components {
         /** @description A file on a volume. */
         VolumeFile: {
             path: string;
+            /** Format: int64 */
             size_bytes: number;
             state: components["schemas"]["FileState"];
-            /** @description The fencing token that is set on it. 0: none. */
+            /**
+             * Format: int64
+             * @description The fencing token that is set on it. 0: none.
+             */
             token: number;
             /** @description The VM that owns or owned it, or the image. */
             vm: string;
@@ -4414,11 +5691,53 @@ export interface components {
             /** @description With `definitions`: the files that a stored definition assigns to an existing VM, whose record lacks them. */
             unattached: components["schemas"]["VolumeFile"][];
         };
+        /** @description Reply to History.VolumeHistory. */
+        VolumeHistoryReply: {
+            /** @description Oldest first. There are none for times at which no node reached the volume. */
+            samples: components["schemas"]["VolumeSample"][];
+            /**
+             * Format: int64
+             * @description The interval between samples.
+             */
+            step_s: number;
+        };
         /** @description Reply to Admin.VolumeList. */
         VolumeListReply: {
-            /** @description The uid that must own the root directory of an NFS export. Set even if there are no volumes. */
+            /**
+             * Format: int64
+             * @description The uid that must own the root directory of an NFS export. Set even if there are no volumes.
+             */
             owner_uid: number;
             volumes: components["schemas"]["VolumeView"][];
+        };
+        /** @description A volume's average space and I/O during one interval. */
+        VolumeSample: {
+            /**
+             * Format: date-time
+             * @description The time of the last measurement in the interval.
+             */
+            at: string | null;
+            /** Format: int64 */
+            read_bytes_s: number;
+            /**
+             * Format: double
+             * @description Completed requests per second.
+             */
+            read_iops: number;
+            /** @description The mean duration of a request. Unset if none was completed. */
+            read_latency_us: number | null;
+            /**
+             * Format: int64
+             * @description 0 if the size is unknown.
+             */
+            size_bytes: number;
+            /** Format: int64 */
+            used_bytes: number;
+            /** Format: double */
+            write_iops: number;
+            write_latency_us: number | null;
+            /** Format: int64 */
+            written_bytes_s: number;
         };
         /**
          * @description The health of a volume.
@@ -4431,9 +5750,14 @@ export interface components {
             borrowed: boolean;
             /** @description How a lost owner is kept from writing: `gid-token`, `smb-session` or `rbd-blocklist` (by the server), `scsi-pr` (by SCSI reservations), `time` (by timeouts and watchdogs) or `none`. */
             fence_class: string;
+            /** Format: int64 */
             free_bytes: number;
+            /** Format: int64 */
             id: number;
-            /** @description The number of storage leases on it. */
+            /**
+             * Format: int64
+             * @description The number of storage leases on it.
+             */
             leases: number;
             name: string;
             /** @description The nodes that can access it. Empty: all nodes. */
@@ -4442,15 +5766,22 @@ export interface components {
             redirected: components["schemas"]["RedirectedNode"][];
             /** @description The result of the probe or fencing test, for display. */
             report: string;
-            /** @description The wait after fencing for writes that the server had already accepted. */
+            /**
+             * Format: int64
+             * @description The wait after fencing for writes that the server had already accepted.
+             */
             settle_ms: number;
             /** @description The other clusters that may use it. */
             shared_with: string[];
+            /** Format: int64 */
             size_bytes: number;
             state: components["schemas"]["VolumeState"];
             /** @description Whether all connections to its server use TLS. */
             tls: boolean;
-            /** @description The most space that emptying its trash would free. Sparse files free less. */
+            /**
+             * Format: int64
+             * @description The most space that emptying its trash would free. Sparse files free less.
+             */
             trash_bytes: number;
             url: string;
             uuid: string;
@@ -4483,6 +5814,8 @@ export interface components {
         "Idempotency-Key": string;
         /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
         "If-Match": string;
+        /** @description `*`: the request fails with 412 if the object exists. */
+        "If-None-Match": string;
         /** @description Resume after the event with this ID. */
         "Last-Event-ID": string;
         /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
@@ -4529,6 +5862,98 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["AuditListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupKeyList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupKeyListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupKeyAdd: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description 256 random bits, as 64 hexadecimal digits. Keep a copy outside the cluster. */
+                    backup_key?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupKeyView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupKeyRemove: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
                 };
             };
             503: components["responses"]["Error"];
@@ -4610,6 +6035,102 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    BackupFilesList: {
+        parameters: {
+            query?: {
+                session?: string;
+                file_system?: string;
+                path?: string;
+                page_token?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupFilesListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupFilesRead: {
+        parameters: {
+            query?: {
+                session?: string;
+                file_system?: string;
+                path?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+            };
+            header?: never;
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The file. A response that is shorter than its `Content-Length` has failed. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": string;
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    BackupFilesOpen: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The key of an encrypted backup, if the cluster does not have it. */
+                    backup_key?: string;
+                    /** @description The volume that holds it or, for administrators, the URL of another cluster's volume. */
+                    from?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupFilesSession"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     VmRestore: {
         parameters: {
             query?: {
@@ -4628,8 +6149,12 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description The key of an encrypted backup, if the cluster does not store it. Needs format level 4. */
+                    backup_key?: string;
                     /** @description The volume that holds it or, for administrators, the URL of another cluster's volume. Empty for an upload. */
                     from?: string;
+                    /** @description Replace the disks and hardware of the stopped VM `name`, which keeps its identity and loses its snapshots. Its disks go to the trash, and the new ones are on the same volumes by default. Needs format level 4. */
+                    in_place?: boolean;
                     /** @description Default: the VM's name in the backup. Under another name, the VM gets a new UUID and MAC addresses. */
                     name?: string;
                     start?: boolean;
@@ -5297,7 +6822,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description The time until failover arms itself again, at most a day. */
+                    /**
+                     * Format: int64
+                     * @description The time until failover arms itself again, at most a day.
+                     */
                     duration_s?: number;
                 };
             };
@@ -5372,6 +6900,35 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    ImageGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ImageView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     ImageUpload: {
         parameters: {
             query?: {
@@ -5432,6 +6989,112 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageDownload: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The file's SHA-256 or SHA-512: `sha256:HEX`, `sha512:HEX` or only the digits. Optional. */
+                    checksum?: string;
+                    kind?: components["schemas"]["ImageKind"];
+                    /** @description An HTTP or HTTPS URL without a user name or password. */
+                    url?: string;
+                    /** @description The volume for the image. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /**
+                     * Format: int64
+                     * @description The disk's present number, from 0.
+                     */
+                    disk?: number;
+                    /** @description The snapshot to copy. Default: the VM's present state. */
+                    snapshot?: string;
+                    /** @description The VM to copy. */
+                    vm?: string;
+                    /** @description The volume for the image. Default: the disk's. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
                 };
             };
             503: components["responses"]["Error"];
@@ -5513,7 +7176,10 @@ export interface operations {
                     name?: string;
                     /** @description voter, learner or witness. */
                     role?: string;
-                    /** @description The token's lifetime. 0: the default. */
+                    /**
+                     * Format: int64
+                     * @description The token's lifetime. 0: the default.
+                     */
                     ttl_s?: number;
                 };
             };
@@ -5586,6 +7252,124 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["LeaseListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MailGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MailView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MailSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description If unset, the settings are removed. */
+                    mail: components["schemas"]["MailSettingsInput"] | null;
+                    /** @description The password of `user`. If unset, the stored one is kept, provided that only the sender and the recipients change. */
+                    password?: string | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MailView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MailDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MailView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    MailTest: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MailTestReply"];
                 };
             };
             503: components["responses"]["Error"];
@@ -5704,7 +7488,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description 0: only the node's limit applies. */
+                    /**
+                     * Format: int64
+                     * @description 0: only the node's limit applies.
+                     */
                     bandwidth_max_bytes_s?: number;
                 };
             };
@@ -5817,6 +7604,35 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    NetworkGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                network: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Network"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     NetworkSet: {
         parameters: {
             query?: {
@@ -5826,6 +7642,8 @@ export interface operations {
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
             };
             path: {
                 network: string;
@@ -6078,7 +7896,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description The time after which the drain stops waiting for migrations. 0: never. */
+                    /**
+                     * Format: int64
+                     * @description The time after which the drain stops waiting for migrations. 0: never.
+                     */
                     deadline_s?: number;
                     /** @description Only return the plan. */
                     dry_run?: boolean;
@@ -6137,6 +7958,36 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RemotePlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeHistory: {
+        parameters: {
+            query?: {
+                range_s?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeHistoryReply"];
                 };
             };
             503: components["responses"]["Error"];
@@ -6548,7 +8399,10 @@ export interface operations {
                     name?: string;
                     /** @description The other cluster's pairing token. Empty to issue one. */
                     token?: string;
-                    /** @description The lifetime of an issued token. 0: one hour. */
+                    /**
+                     * Format: int64
+                     * @description The lifetime of an issued token. 0: one hour.
+                     */
                     ttl_s?: number;
                 };
             };
@@ -6693,6 +8547,35 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    RuleGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                rule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rule"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     RuleSet: {
         parameters: {
             query?: {
@@ -6702,6 +8585,8 @@ export interface operations {
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
             };
             path: {
                 rule: string;
@@ -6784,6 +8669,35 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    ScheduleGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     ScheduleSet: {
         parameters: {
             query?: {
@@ -6793,6 +8707,8 @@ export interface operations {
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
             };
             path: {
                 schedule: string;
@@ -7270,6 +9186,128 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    SnapshotScheduleList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SnapshotScheduleListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotScheduleGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SnapshotScheduleView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotScheduleSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
+            };
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["SnapshotScheduleSpecInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    SnapshotScheduleDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     TokenList: {
         parameters: {
             query?: {
@@ -7317,7 +9355,10 @@ export interface operations {
                     role?: string;
                     /** @description Limit the token to VMs with one of these tags. Empty: no limit. */
                     tags?: string[];
-                    /** @description The token's lifetime. 0: the default. */
+                    /**
+                     * Format: int64
+                     * @description The token's lifetime. 0: the default.
+                     */
                     ttl_s?: number;
                     /** @description The person or program that will use the token. */
                     user?: string;
@@ -7414,7 +9455,10 @@ export interface operations {
                 "application/json": {
                     /** @description Delete only this file. */
                     path?: string | null;
-                    /** @description Spare the files whose `deletion` is higher. 0: spare none. */
+                    /**
+                     * Format: int64
+                     * @description Spare the files whose `deletion` is higher. 0: spare none.
+                     */
                     through?: number;
                     volume?: string;
                 };
@@ -7450,7 +9494,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description Selects one of several deleted VMs of that name. 0: the latest. */
+                    /**
+                     * Format: int64
+                     * @description Selects one of several deleted VMs of that name. 0: the latest.
+                     */
                     deletion?: number;
                     /** @description Another name for the restored VM. */
                     new_name?: string;
@@ -7749,6 +9796,8 @@ export interface operations {
             query?: {
                 page_size?: number;
                 page_token?: string;
+                tags?: string[];
+                uuid?: string;
                 /** @description Return the node's last known state without asking a quorum. */
                 stale_ok?: components["parameters"]["stale_ok"];
                 /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
@@ -7850,6 +9899,8 @@ export interface operations {
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
                 /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
                 "If-Match"?: components["parameters"]["If-Match"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
             };
             path: {
                 vm: string;
@@ -7895,6 +9946,8 @@ export interface operations {
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+                "If-Match"?: components["parameters"]["If-Match"];
             };
             path: {
                 vm: string;
@@ -7936,7 +9989,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description With `spec`: the VmView.defined on which it is based. The request fails if the VM has changed since. */
+                    /**
+                     * Format: int64
+                     * @description With `spec`: the VmView.defined on which it is based. The request fails if the VM has changed since.
+                     */
                     defined?: number;
                     /** @description Only return the result. */
                     dry_run?: boolean;
@@ -8109,10 +10165,16 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description New cloud-init data. Without user data, keys or a password, the copy keeps the original's user data. It never keeps the original's network configuration. */
+                    cloud_init?: components["schemas"]["CloudInitInput"] | null;
                     /** @description The name of the copy. */
                     name?: string;
+                    /** @description Give the copy no tags. */
+                    no_tags?: boolean;
                     /** @description Also start the copy. */
                     start?: boolean;
+                    /** @description The copy's tags. Default: the original's. */
+                    tags?: string[];
                     /** @description The volume for all disks. Default: each disk's own. */
                     volume?: string;
                 };
@@ -8163,6 +10225,137 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    VmDiskList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmDiskListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmDiskGet: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                vm: string;
+                disk: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmDiskView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmDiskSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+                "If-Match"?: components["parameters"]["If-Match"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
+            };
+            path: {
+                vm: string;
+                disk: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["DiskSpecInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmApplyReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmDiskDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description The VM's ETag. The request fails with 412 if the VM has changed. */
+                "If-Match"?: components["parameters"]["If-Match"];
+            };
+            path: {
+                vm: string;
+                disk: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmApplyReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     VmResize: {
         parameters: {
             query?: {
@@ -8182,7 +10375,10 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description The new size. Disks cannot shrink. */
+                    /**
+                     * Format: int64
+                     * @description The new size. Disks cannot shrink.
+                     */
                     size_bytes?: number;
                 };
             };
@@ -8229,6 +10425,36 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmHistory: {
+        parameters: {
+            query?: {
+                range_s?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmHistoryReply"];
                 };
             };
             503: components["responses"]["Error"];
@@ -8283,11 +10509,20 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description The bandwidth limit. 0: only the node's limit applies. */
+                    /**
+                     * Format: int64
+                     * @description The bandwidth limit. 0: only the node's limit applies.
+                     */
                     bandwidth_max_bytes_s?: number;
-                    /** @description The number of connections. 0: the cluster setting. */
+                    /**
+                     * Format: int64
+                     * @description The number of connections. 0: the cluster setting.
+                     */
                     channels?: number;
-                    /** @description The downtime target. 0: the VM's setting, then the cluster's. */
+                    /**
+                     * Format: int64
+                     * @description The downtime target. 0: the VM's setting, then the cluster's.
+                     */
                     downtime_max_ms?: number;
                     /** @description Only run the checks. */
                     dry_run?: boolean;
@@ -8615,7 +10850,10 @@ export interface operations {
                 "application/json": {
                     /** @description After the timeout, power the VM off instead of failing. */
                     force?: boolean;
-                    /** @description 1 second to 1 day. */
+                    /**
+                     * Format: int64
+                     * @description 1 second to 1 day.
+                     */
                     timeout_s?: number;
                 };
             };
@@ -8661,7 +10899,10 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": Record<string, never>;
+                "application/json": {
+                    /** @description When taking a snapshot: its description, of up to 512 bytes. Needs format level 4. */
+                    description?: string;
+                };
             };
         };
         responses: {
@@ -8709,6 +10950,44 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    SnapshotDescribe: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+                snapshot: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Up to 512 bytes. Empty removes the description. */
+                    description?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     SnapshotCreateWithMemory: {
         parameters: {
             query?: {
@@ -8727,7 +11006,10 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": Record<string, never>;
+                "application/json": {
+                    /** @description When taking a snapshot: its description, of up to 512 bytes. Needs format level 4. */
+                    description?: string;
+                };
             };
         };
         responses: {
@@ -8886,6 +11168,49 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VmView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmUnlink: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": Record<string, never>;
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
                 };
             };
             503: components["responses"]["Error"];
@@ -9067,6 +11392,43 @@ export interface operations {
             "4XX": components["responses"]["Error"];
         };
     };
+    BackupKeyUse: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The ID of a stored key, or `none` to turn encryption off. */
+                    id?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
     VolumeCheck: {
         parameters: {
             query?: {
@@ -9170,6 +11532,36 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VolumeHistory: {
+        parameters: {
+            query?: {
+                range_s?: number;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["VolumeHistoryReply"];
                 };
             };
             503: components["responses"]["Error"];
