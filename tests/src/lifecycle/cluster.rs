@@ -82,11 +82,6 @@ impl Cluster {
         client.variables.extend(environment.iter().cloned());
         let fast = if fast { " --fast" } else { "" };
         client.query(&format!("dev up --folder cluster --nodes {nodes}{fast}"))?;
-        // The VMs get only the NICs that actions add.
-        for pid in clusterctl::local::processes_of(&folder.join("cluster/nat")) {
-            client.query("network remove nat")?;
-            kill(pid);
-        }
         let mut local = LocalCluster::load(&folder.join("cluster"))?;
         for member in local.nodes.iter().chain([&local.nfs]) {
             let name = member.name.clone();
@@ -102,6 +97,11 @@ impl Cluster {
         if let Some(key) = &local.recovery_key {
             let key = key.expose().to_owned();
             client.variables.push(("BATON_RECOVERY_KEY", key));
+        }
+        // The VMs get only the NICs that actions add.
+        for pid in clusterctl::local::processes_of(&folder.join("cluster/nat")) {
+            client.query("network remove nat")?;
+            kill(pid);
         }
         // An automatic migration would make the next step's refusals unpredictable.
         client.query("cluster set balance_auto=false")?;

@@ -161,6 +161,8 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
 
     cluster.does("vm stop web --force").await?;
     cluster.does("-y vm snapshot revert web new").await?;
+    // The revert happens at the next start, and an export starts no guest.
+    cluster.does("vm export web --run true").await?;
     cluster.does("vm unlink web").await?;
     ensure_data!(fs::read(site.file("web").await?)? == site.expected);
     cluster.does("-y image delete base").await?;
