@@ -98,7 +98,7 @@ async fn holes_are_never_read_and_restores_bypass_the_daemon() -> anyhow::Result
     ensure_data!(image["sha256"] == checksum(), "{image}");
     let verify = "image verify thin";
     reads_at_most(&cluster, DATA_BYTES, cluster.does(verify)).await?;
-    let create = "vm create db --memory 64 --disk vol-a:160MiB:thin --no-start";
+    let create = "vm create db --self-check --memory 64 --disk vol-a:160MiB:thin --no-start";
     let created = async {
         cluster.does(create).await?;
         let exists = async || Ok(Some(disk_of(&cluster, "db").await?).filter(|it| it.exists()));

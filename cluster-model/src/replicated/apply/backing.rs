@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use super::specs::{bad, file_name_is_plain};
 use crate::feature_levels::BACKED_DISKS;
 use crate::ids::{Name, Token, VolumeId};
@@ -141,6 +143,19 @@ impl ClusterState {
         {
             let key = Leftover::key(map.volume, &map.path);
             (self.leftovers.entry(key)).and_modify(|it| (it.keep, it.trash) = (false, None));
+        }
+    }
+
+    /// Records the kept files that a lost log has attached and filled. `listed` has them, but not their maps.
+    pub(super) fn forget_completed_backings(
+        &mut self,
+        volume: VolumeId,
+        listed: &BTreeSet<String>,
+    ) {
+        for file in self.leftovers.values_mut() {
+            if file.volume == volume && file.trash.is_none() && listed.contains(&file.path) {
+                (file.backing).take_if(|it| !listed.contains(&it.map_path(&file.path)));
+            }
         }
     }
 

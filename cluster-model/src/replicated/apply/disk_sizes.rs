@@ -132,6 +132,9 @@ impl ClusterState {
                 kept.size_bytes = kept.size_bytes.max(*size_bytes);
             }
         }
+        if let Some(comparison) = comparison {
+            self.forget_completed_backings(volume, &comparison.created);
+        }
         let compared = (self.level >= COMPARED_RECORDS)
             .then(|| self.compare_records(entry, volume, comparison));
         let crashes_max = usize::from(self.settings.crashes_max);

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry, clip};
-use crate::feature_levels::{ASKS_FOR_DISKS, LOSSLESS_RECOVERY};
+use crate::feature_levels::{ASKS_FOR_DISKS, BACKED_DISKS, LOSSLESS_RECOVERY};
 use crate::ids::{NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::file_names::has_generated_name;
 use crate::replicated::state::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
-use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause};
+use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause, split_map_path};
 use crate::safeguards::Safeguard;
 use crate::text::text;
 
@@ -72,6 +72,10 @@ impl ClusterState {
         }
         // A file that awaited deletion, or was in the trash, may have been reused since.
         for left in self.leftovers.values_mut() {
+            // A block map awaits deletion only once its disk is complete or gone.
+            if self.level >= BACKED_DISKS && split_map_path(&left.path).is_some() {
+                continue;
+            }
             left.keep = true;
             // Its VM may have been restored since. A kept file in that VM's name would make its stored definition obsolete.
             if left.trash.take().is_some() {

@@ -44,7 +44,7 @@ impl DiskChanges {
 pub struct Comparison {
     /// The last entry that the node had applied before it read the volume.
     pub(crate) as_of: LogIndex,
-    /// The disk files that exist although their records say otherwise.
+    /// The disk files that exist although their records say otherwise, and the backed files and block maps that exist.
     pub(crate) created: BTreeSet<String>,
     pub(crate) changed: BTreeMap<VmId, DiskChanges>,
     /// The VMs with unknown tokens whose files on this volume have not been claimed since the recovered state.

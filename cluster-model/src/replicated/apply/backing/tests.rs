@@ -245,3 +245,26 @@ fn recovered_record_follows_the_map_on_the_volume() {
         assert_eq!(is_backed(&world, vm), has_map);
     }
 }
+
+#[test]
+fn recovered_kept_file_follows_the_map_on_the_volume() {
+    for has_map in [true, false] {
+        let mut world = world_with_image();
+        let vm = create(&mut world, linked());
+        run(&mut world, vm);
+        stop(&mut world, vm);
+        let known = world.vm(vm).clone();
+        let keep_disks = true;
+        world.done(Command::DeleteVm { vm, keep_disks });
+        world.recover();
+        let maps = known.map_files().into_iter().filter(|_| has_map);
+        let files = known.disks.iter().cloned().chain(maps);
+        let listing = VolumeListing {
+            files: (files.map(|it| (it.path, (it.size_bytes, it.since)))).collect(),
+            definitions: Default::default(),
+        };
+        world.done(world.state.compare_volume(world.volume(), &listing));
+        let kept = world.state.leftovers.values().next().unwrap();
+        assert_eq!(kept.backing.is_some(), has_map);
+    }
+}

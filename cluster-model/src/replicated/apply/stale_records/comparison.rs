@@ -35,11 +35,17 @@ impl ClusterState {
             let map = map.filter(|path| listing.files.contains_key(path));
             std::iter::once(disk.path.clone()).chain(map)
         });
+        let kept = self.leftovers.values().filter(|file| file.volume == volume);
+        let kept = kept.filter_map(|file| {
+            let map = file.backing.as_ref()?.map_path(&file.path);
+            Some([file.path.clone(), map])
+        });
+        let kept = kept.flatten().filter(|it| listing.files.contains_key(it));
         let unclaimed = vms.clone().filter(|vm| is_unclaimed(vm, volume, listing));
         let changed = vms.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
         Comparison {
             as_of: self.applied,
-            created: created.collect(),
+            created: created.chain(kept).collect(),
             changed: changed.filter(|(_, it)| !it.is_empty()).collect(),
             unclaimed: unclaimed.map(|vm| vm.id).collect(),
         }
