@@ -108,8 +108,9 @@ test("small windows show all sections, the current tab and the row actions", asy
   await page.goto("/#/vms");
   const dialog = await openDialog(page, "Create VM");
   await expect(button(dialog, "Add interface")).toBeInViewport({ ratio: 1 });
+  await expect(field(dialog, "Memory")).toBeInViewport({ ratio: 1 });
   await expect(dialog.getByText("Cloud-init:")).toBeInViewport({ ratio: 1 });
-  await submit(page, "Cancel");
+  await button(dialog, "Cancel").click();
 
   await page.setViewportSize({ width: 390, height: 844 });
   await expect(button(page, "Actions for small")).toBeInViewport({ ratio: 1 });

@@ -210,7 +210,8 @@ mod tests {
             "{both}"
         );
         assert_eq!(both.matches(KEY).count(), 2);
-        assert!(build(&[]).unwrap().is_none());
+        assert!(build(&[]).is_err(), "a user needs a key or a password");
+        assert!(CloudInitArgs::default().build(&[]).unwrap().is_none());
         for bad in [path("id"), path("none")] {
             assert!(build(&[&bad]).is_err());
         }

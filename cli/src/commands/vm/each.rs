@@ -67,6 +67,7 @@ struct Line {
 pub(super) async fn run(c: &Context, args: EachArgs) -> Result<ExitCode, CliError> {
     if let Err(error) = parse(&args.words, "NAME") {
         eprintln!("{}", error.render().to_string().trim_end());
+        eprintln!("Leave out the VM's name, and put global options such as --yes before `--`.");
         return Ok(ExitCode::from(exit::MISUSED));
     }
     let names = select(&args, &list(&mut c.connect().await?, "").await?)?;
@@ -113,6 +114,10 @@ async fn run_for<'n>(
         yes: true,
         ..*c
     };
+    // The output of some commands does not name the VM.
+    if c.output == Format::Table {
+        eprintln!("{name}:");
+    }
     let outcome = match parse(words, name) {
         Ok(command) => Box::pin(command.run(&c)).await,
         Err(error) => Err(CliError::local(error)),

@@ -22,6 +22,7 @@ pub(super) const REPLACEMENTS: &[(&str, &str)] = &[
     (" (t% → t%)", ""),
     (" (t%)", ""),
     (" has no owner (token t%)", " is on no node"),
+    (", and see the cause with: ", "; see: "),
     (" and all its leases moved", " moved"),
     ("(re-key)", "(storage leases renewed)"),
     ("(re-keyed)", "(storage leases renewed)"),

@@ -33,7 +33,7 @@ const COLUMNS: Column<Move>[] = [
   },
   { title: "Destination", value: ({ to }) => to || NONE },
   { title: "Estimate", kind: "number", cell: ({ predicted_ms }) => (predicted_ms ? duration(predicted_ms) : NONE) },
-  { title: "Reason", kind: "text", cell: ({ why }) => <Reason text={capitalize(why)} /> },
+  { title: "Reason", kind: "text", cell: ({ why }) => <Reason text={capitalize(why.replace(/^drain: /, ""))} /> },
 ];
 
 export function DrainMoves({ label, moves }: { label: string; moves: readonly Move[] }) {

@@ -52,41 +52,45 @@ export function VolumePage({ name, tab }: { name: string; tab: string | undefine
         current={tab === "load" ? load : summary}
       />
       <Loaded query={query}>
-        {(volume) => tab === "load" ? <VolumeLoad volume={name} /> : (
-          <>
-            {volume.redirected.map(({ node, through }) => (
-              <Notice key={node} tone="warn">
-                {node} has lost its storage path, and reaches this volume through {through}.
-              </Notice>
-            ))}
-            <div class="columns">
-              <Card title="Details">
-                <Properties
-                  items={{
-                    Location: <code>{volume.url}</code>,
-                    Used: <Usage volume={volume} />,
-                    Trash: volume.trash_bytes > 0 && `Up to ${bytes(volume.trash_bytes)} reclaimable`,
-                    Nodes: list(volume.nodes, "All"),
-                    TLS: volume.url.startsWith("nfs:") && (volume.tls ? "Required" : "Off"),
-                    [volume.borrowed ? "Owned by" : "Shared with"]:
-                      volume.shared_with.length > 0 && list(volume.shared_with),
-                  }}
-                />
-              </Card>
-              <Card title="Fencing">
-                <Properties
-                  items={{
-                    Method: <Fencing volume={volume} />,
-                    "Settle time": duration(volume.settle_ms),
-                    Leases: volume.leases,
-                    Report: volume.report !== "" && <pre>{volume.report}</pre>,
-                  }}
-                />
-              </Card>
-            </div>
-            {!volume.url.startsWith("dev:") && <Files volume={name} />}
-          </>
-        )}
+        {(volume) =>
+          tab === "load" ? (
+            <VolumeLoad volume={name} />
+          ) : (
+            <>
+              {volume.redirected.map(({ node, through }) => (
+                <Notice key={node} tone="warn">
+                  {node} has lost its storage path, and reaches this volume through {through}.
+                </Notice>
+              ))}
+              <div class="columns">
+                <Card title="Details">
+                  <Properties
+                    items={{
+                      Location: <code>{volume.url}</code>,
+                      Used: <Usage volume={volume} />,
+                      Trash: volume.trash_bytes > 0 && `Up to ${bytes(volume.trash_bytes)} reclaimable`,
+                      Nodes: list(volume.nodes, "All"),
+                      TLS: volume.url.startsWith("nfs:") && (volume.tls ? "Required" : "Off"),
+                      [volume.borrowed ? "Owned by" : "Shared with"]:
+                        volume.shared_with.length > 0 && list(volume.shared_with),
+                    }}
+                  />
+                </Card>
+                <Card title="Fencing">
+                  <Properties
+                    items={{
+                      Method: <Fencing volume={volume} />,
+                      "Settle time": duration(volume.settle_ms),
+                      Leases: volume.leases,
+                      Report: volume.report !== "" && <pre>{volume.report}</pre>,
+                    }}
+                  />
+                </Card>
+              </div>
+              {!volume.url.startsWith("dev:") && <Files volume={name} />}
+            </>
+          )
+        }
       </Loaded>
     </Page>
   );

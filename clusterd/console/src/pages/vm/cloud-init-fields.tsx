@@ -66,7 +66,7 @@ export function CloudInitFields({ value: draft, onChange, hasNic, hasPassword }:
         <>
           <TextField
             label="SSH public keys"
-            rows={2}
+            rows={3}
             placeholder="ssh-ed25519 AAAA… (one per line)"
             {...field("sshKeys")}
           />

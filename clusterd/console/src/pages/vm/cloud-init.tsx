@@ -80,6 +80,7 @@ function CloudInitDialog({ vm }: { vm: Vm }) {
   });
   return (
     <FormDialog
+      wide
       title={`Cloud-init of ${vm.name}`}
       operation="VmSet"
       action="Save"
@@ -93,7 +94,9 @@ function CloudInitDialog({ vm }: { vm: Vm }) {
       onSubmit={() => changeSpec(vm, { boot: { disk: { ...pc, cloud_init } } })}
     >
       <CloudInitFields value={draft} onChange={setDraft} hasNic={hasNic} hasPassword={hash !== ""} />
-      {network_config && <Notice tone="info">The VM keeps its own network configuration unless you enter an address.</Notice>}
+      {network_config && (
+        <Notice tone="info">The VM keeps its own network configuration unless you enter an address.</Notice>
+      )}
     </FormDialog>
   );
 }

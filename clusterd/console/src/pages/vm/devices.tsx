@@ -93,7 +93,8 @@ export function DetachDiskDialog({ vm, disk }: { vm: Vm; disk: Schema<"DiskSpec"
       onSubmit={() => changeSpec(vm, { disks })}
     >
       <p>
-        The file <code>{disk.path}</code> ({bytes(disk.size_bytes)}) stays on {disk.volume}, and Add disk can attach it again.
+        The file <code>{disk.path}</code> ({bytes(disk.size_bytes)}) stays on {disk.volume}, and Add disk can attach it
+        again.
         {vm.node && " Unmount the disk in the guest first."}
       </p>
     </FormDialog>

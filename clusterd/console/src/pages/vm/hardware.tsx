@@ -97,7 +97,9 @@ export function Hardware({ vm }: { vm: Vm }) {
 
 function bootOrder({ cdrom_first, network_boot }: Schema<"DiskBoot">): string {
   const drives = cdrom_first ? ["CD", "Disk"] : ["Disk", "CD"];
-  return [network_boot === "first" && "Network", ...drives, network_boot === "last" && "Network"].filter(Boolean).join(", ");
+  return [network_boot === "first" && "Network", ...drives, network_boot === "last" && "Network"]
+    .filter(Boolean)
+    .join(", ");
 }
 
 /** With the setting `hide_user_data`, viewers get this text in place of values that can hold secrets. */
@@ -151,12 +153,20 @@ function Disks({ vm }: { vm: Vm }) {
               </Button>
             )}
             {pcOf(vm.spec) && (
-              <Button small operation="VmSet" onClick={() => openDialog(<EditDiskDialog vm={vm} disk={device} number={number} />)}>
+              <Button
+                small
+                operation="VmSet"
+                onClick={() => openDialog(<EditDiskDialog vm={vm} disk={device} number={number} />)}
+              >
                 Edit disk
               </Button>
             )}
             {pcOf(vm.spec) && (
-              <Button small operation="VmSet" onClick={() => openDialog(<DiskLimitsDialog vm={vm} disk={device} number={number} />)}>
+              <Button
+                small
+                operation="VmSet"
+                onClick={() => openDialog(<DiskLimitsDialog vm={vm} disk={device} number={number} />)}
+              >
                 Limits
               </Button>
             )}

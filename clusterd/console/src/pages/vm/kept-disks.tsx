@@ -5,6 +5,9 @@ import { whyDenied } from "../../api/roles";
 import { bytes } from "../../lib/format";
 import { type Binding, SelectField } from "../../ui/form";
 
+/** The files of snapshots, and the block maps of disks that share an image. */
+const NOT_DISKS = /\.(snap|fill)$/;
+
 interface Props extends Binding<string> {
   volume: string;
   /** Describes the empty value. Without it, a file must be selected. */
@@ -16,7 +19,7 @@ export function KeptDiskField({ volume, unset, ...binding }: Props) {
   const load = (signal: AbortSignal) =>
     allPages(async (page_token) => {
       const page = await call("VolumeFiles", { path: { volume }, query: { page_token }, signal });
-      return [page.files.filter(({ state, path }) => state === "kept" && !path.endsWith(".fill")), page.next_page];
+      return [page.files.filter(({ state, path }) => state === "kept" && !NOT_DISKS.test(path)), page.next_page];
     });
   const { data, error } = useLoad(volume && !denied ? volume : null, load, { on: [`volume/${volume}`], everyMs: 0 });
   if (denied && unset) return null;

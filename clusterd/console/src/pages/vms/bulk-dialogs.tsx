@@ -25,13 +25,17 @@ function BulkDialog(props: Props & Shared & { verb: string; line: Parameters<typ
   const title = `${verb} ${count(vms.length, "VM")}`;
   const names = vms.map(({ name }) => name);
   const each = clusterctl("vm each", [], { vm: names.join() });
+  const start = () => {
+    runForAll(title, vms, run);
+    return Promise.resolve();
+  };
   return (
     <FormDialog
       {...dialog}
       title={title}
       action={verb}
       command={clusterctl(...line).replace("clusterctl", `${each} --`)}
-      onSubmit={() => Promise.resolve(runForAll(title, vms, run))}
+      onSubmit={start}
     >
       <p class="muted">
         {list(names.slice(0, NAMES_SHOWN))}

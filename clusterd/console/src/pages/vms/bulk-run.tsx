@@ -107,7 +107,12 @@ export function runForAll(title: string, vms: readonly VmSummary[], action: Acti
 }
 
 const COLUMNS: Column<Result>[] = [
-  { title: "VM", width: "200px", value: ({ vm }) => vm.name, cell: ({ vm }) => <ObjectLink kind="vm" name={vm.name} /> },
+  {
+    title: "VM",
+    width: "200px",
+    value: ({ vm }) => vm.name,
+    cell: ({ vm }) => <ObjectLink kind="vm" name={vm.name} />,
+  },
   {
     title: "Result",
     width: "130px",

@@ -49,7 +49,12 @@ export function KeyButtons({ session, connected }: Props & { connected: boolean 
           Other keys
         </MenuItem>
       </Menu>
-      <Button small icon={ClipboardPaste} disabled={disabled} onClick={() => openDialog(<PasteDialog session={session} />)}>
+      <Button
+        small
+        icon={ClipboardPaste}
+        disabled={disabled}
+        onClick={() => openDialog(<PasteDialog session={session} />)}
+      >
         Paste text
       </Button>
     </>
@@ -70,8 +75,12 @@ function LayoutField() {
 function CombinationDialog({ session }: Props) {
   const [text, setText] = useState("");
   const names = Object.keys({ ...MODIFIERS, ...NAMED_KEYS }).filter((name) => !/^F\d/.test(name));
+  const send = () => {
+    press(session(), text);
+    return Promise.resolve();
+  };
   return (
-    <FormDialog title="Send keys" action="Send" onSubmit={() => Promise.resolve(press(session(), text))}>
+    <FormDialog title="Send keys" action="Send" onSubmit={send}>
       <TextField
         required
         label="Keys"

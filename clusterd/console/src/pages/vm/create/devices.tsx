@@ -68,7 +68,11 @@ export function DiskList({ source, volumes, ...list }: Binding<DiskDraft[]> & { 
               onChange={(volume) => list.onChange(list.value.with(index, { ...disk, volume, path: "" }))}
             />
             {canBeKept(source, index) && (
-              <KeptDiskField volume={disk.volume} unset={index > 0 ? "New, blank disk" : undefined} {...field("path")} />
+              <KeptDiskField
+                volume={disk.volume}
+                unset={index > 0 ? "New, blank disk" : undefined}
+                {...field("path")}
+              />
             )}
             {!isKept && (
               <SizeField

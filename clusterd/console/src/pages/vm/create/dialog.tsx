@@ -104,69 +104,72 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
       warning={offline && "This VM will have no network access. Add a network interface to connect it."}
       onSubmit={create}
     >
-      <div class="create-columns"><div>
-      <FieldRow>
-        <NameField label="Name" placeholder="web-1" {...field("name")} />
-        <TextField label="Tags" placeholder="Optional" {...field("tags")} />
-        <NodeField label="Node" disabled={!start} {...field("node")} />
-      </FieldRow>
-      <div class="choices vm-sources" role="radiogroup" aria-label="Source">
-        {SOURCES.map(([value, title, detail]) => (
-          <label key={value}>
-            <input
-              type="radio"
-              name="source"
-              checked={source === value}
-              onChange={() => changeGuest({ source: value })}
+      <div class="create-columns">
+        <div>
+          <FieldRow>
+            <NameField label="Name" placeholder="web-1" {...field("name")} />
+            <TextField label="Tags" placeholder="Optional" {...field("tags")} />
+            <NodeField label="Node" disabled={!start} {...field("node")} />
+          </FieldRow>
+          <div class="choices vm-sources" role="radiogroup" aria-label="Source">
+            {SOURCES.map(([value, title, detail]) => (
+              <label key={value}>
+                <input
+                  type="radio"
+                  name="source"
+                  checked={source === value}
+                  onChange={() => changeGuest({ source: value })}
+                />
+                <strong>{title}</strong>
+                <small>{detail}</small>
+              </label>
+            ))}
+          </div>
+          {source === "image" && <ImageField label="Image" kind="disk" {...picker} {...field("image")} />}
+          {source === "image" && (
+            <CheckField
+              label="Keep sharing the image"
+              hint="A linked disk stores only its changes. Otherwise it is filled in the background."
+              {...field("linked")}
             />
-            <strong>{title}</strong>
-            <small>{detail}</small>
-          </label>
-        ))}
-      </div>
-      {source === "image" && <ImageField label="Image" kind="disk" {...picker} {...field("image")} />}
-      {source === "image" && (
-        <CheckField
-          label="Keep sharing the image"
-          hint="A linked disk stores only its changes. Otherwise it is filled in the background."
-          {...field("linked")}
-        />
-      )}
-      {source === "iso" && <ImageField label="ISO image" kind="iso" {...picker} {...field("iso")} />}
-      {source === "iso" && isWindows(draft) && (
-        <ImageField label="Driver CD" kind="iso" unset="None" {...picker} {...field("driverIso")} />
-      )}
-      <FieldRow>
-        {source !== "test" && (
-          <>
-            <SelectField
-              label="Operating system"
-              options={optionsOf(OS_NAMES)}
-              value={draft.os}
-              onChange={(os) => changeGuest({ os })}
-            />
-            <SelectField
-              label="Firmware"
-              required={source === "kept"}
-              options={[["", source === "kept" ? "As installed…" : "Default"], ...optionsOf(FIRMWARE_NAMES)]}
-              {...field("firmware")}
-            />
-          </>
-        )}
-        <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
-        <MemoryField required label="Memory" {...field("memory")} />
-      </FieldRow>
-      </div><div>
-      <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />
-      <NicList networks={networks} value={draft.nics} onChange={setNics} />
-      {source === "image" && (
-        <div class="form-section">
-          <Advanced title="Cloud-init: SSH keys, password and IP address">
-            <CloudInitFields hasNic={draft.nics.length > 0} {...field("cloudInit")} />
-          </Advanced>
+          )}
+          {source === "iso" && <ImageField label="ISO image" kind="iso" {...picker} {...field("iso")} />}
+          {source === "iso" && isWindows(draft) && (
+            <ImageField label="Driver CD" kind="iso" unset="None" {...picker} {...field("driverIso")} />
+          )}
+          <FieldRow>
+            {source !== "test" && (
+              <>
+                <SelectField
+                  label="Operating system"
+                  options={optionsOf(OS_NAMES)}
+                  value={draft.os}
+                  onChange={(os) => changeGuest({ os })}
+                />
+                <SelectField
+                  label="Firmware"
+                  required={source === "kept"}
+                  options={[["", source === "kept" ? "As installed…" : "Default"], ...optionsOf(FIRMWARE_NAMES)]}
+                  {...field("firmware")}
+                />
+              </>
+            )}
+            <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
+            <MemoryField required label="Memory" {...field("memory")} />
+          </FieldRow>
         </div>
-      )}
-      </div></div>
+        <div>
+          <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />
+          <NicList networks={networks} value={draft.nics} onChange={setNics} />
+          {source === "image" && (
+            <div class="form-section">
+              <Advanced title="Cloud-init: SSH keys, password and IP address">
+                <CloudInitFields hasNic={draft.nics.length > 0} {...field("cloudInit")} />
+              </Advanced>
+            </div>
+          )}
+        </div>
+      </div>
     </FormDialog>
   );
 }
