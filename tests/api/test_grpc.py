@@ -18,7 +18,23 @@ from harness.rest import Rest
 
 PUBLIC_SERVICES = {
     f"baton.admin.v1.{name}"
-    for name in ("Accounts", "Admin", "Authentication", "Fills", "BackupKeys", "BackupFiles", "Disks", "History", "Mail", "Monitoring", "Operations", "Quotas", "Remotes", "Sessions")
+    for name in (
+        "Accounts",
+        "Admin",
+        "Authentication",
+        "Fills",
+        "BackupKeys",
+        "BackupFiles",
+        "Disks",
+        "History",
+        "Mail",
+        "Monitoring",
+        "Operations",
+        "Quotas",
+        "Remotes",
+        "Sessions",
+        "Templates",
+    )
 }
 
 

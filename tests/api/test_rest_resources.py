@@ -47,6 +47,19 @@ def test_only_one_of_concurrent_creations_succeeds(cluster: Cluster, admin: Rest
     admin.call("PUT", path, body)
 
 
+def test_only_one_of_concurrent_updates_succeeds(cluster: Cluster, admin: Rest) -> None:
+    admin.create_vm("raced")
+    condition = etag(admin, "/v1/vms/raced")
+
+    def update(priority: int) -> int:
+        body = {"spec": small_spec(priority=priority)}
+        client = cluster.rest(f"n{priority % 3 + 1}")
+        return client.request("PUT", "/v1/vms/raced", json=body, headers=condition).status_code
+
+    with ThreadPoolExecutor() as pool:
+        assert sorted(pool.map(update, range(6))) == [200] + [412] * 5
+
+
 def test_a_conditional_delete_spares_a_changed_vm_and_a_namesake(admin: Rest) -> None:
     path = "/v1/vms/namesake"
     admin.create_vm("namesake")

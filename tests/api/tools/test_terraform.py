@@ -1,11 +1,16 @@
 """OpenTofu manages a cluster with the provider, installed as the manual says: `cargo xtask terraform`."""
 
+import functools
+import hashlib
 import json
 import os
 import re
 import shutil
+import signal
 import subprocess
+import threading
 from collections.abc import Iterator
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +30,7 @@ SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okW
 IDLE_BOOT_SECTOR = b"\xfa\xf4\xeb\xfd".ljust(510, b"\0") + b"\x55\xaa"
 # This guest cannot shut down.
 SMALL_GUEST = 'firmware = "bios"\nshutdown_timeout = "1s"\n'
+PURGE = 'on_destroy = "purge"\n'
 IMAGE = f'resource "baton_image" "base" {{\nname = "base"\nvolume = "{VOLUME}"\nfile = "debian.qcow2"\n}}\n'
 
 
@@ -140,9 +146,10 @@ def test_the_manuals_ten_clones_start_and_one_grows_while_it_runs(tofu: Tofu, ad
     imports |= {"baton_image.debian": "debian", "baton_network.lan": "lan", "baton_rule.spread": "spread-web"}
     imports |= {"baton_backup_schedule.nightly": "nightly"}
     blocks = "".join(f'import {{\nto = {address}\nid = "{name}"\n}}\n' for address, name in imports.items())
-    tofu.write(re.sub(r"  file .*\n", "", small(grown)) + blocks)
+    tofu.write(re.sub(r"  (file|on_destroy) .*\n", "", small(grown)) + blocks)
     assert tofu.plan() == {}
-    tofu.apply()
+    tofu.apply(small(grown) + blocks)
+    assert admin.get("/v1/vms/web-0")["defined"] == after["defined"]
 
 
 def test_drift_is_detected_and_reverted(tofu: Tofu, admin: Rest) -> None:
@@ -231,6 +238,12 @@ def test_every_setting_can_be_set_imported_and_removed(tofu: Tofu, admin: Rest) 
     spec = admin.get("/v1/vms/db")["spec"]
     assert (spec["nics"][0]["rate_bytes_s"], spec["disks"][1]["limits"]["iops"]) == (12_500_000, 500)
     tofu.forget_all()
+    written = (tofu.directory / "main.tf").read_text()
+    tofu.write('import {\nto = baton_vm.db\nid = "db"\nprovider = baton\n}')
+    tofu.run("plan", "-generate-config-out=imported.tf")
+    assert "max_memory" in (tofu.directory / "imported.tf").read_text()
+    (tofu.directory / "imported.tf").unlink()
+    tofu.write(written.removeprefix(HEADER))
     tofu.run("import", "baton_vm.db", spec["uuid"])
     assert tofu.plan() == {}
     tofu.apply(vm(disk(0) + disk(4) + 'cloud_init { password = "plain" }'))
@@ -258,6 +271,8 @@ def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
     assert tofu.plan() == {"baton_vm.db": "delete+create"}
     assert "all of its current disks are deleted" in tofu.apply()
     assert {it["path"] for it in admin.get("/v1/trash")["files"]} >= set(kept.values())
+    assert "in the trash" in tofu.refusal("")
+    admin.post("/v1/trash/empty", {"volume": VOLUME})
 
 
 def test_a_running_vm_restarts_only_when_allowed(tofu: Tofu, admin: Rest) -> None:
@@ -265,21 +280,53 @@ def test_a_running_vm_restarts_only_when_allowed(tofu: Tofu, admin: Rest) -> Non
         return admin.get("/v1/vms/db")["started"]
 
     def config(body: str) -> str:
-        return IMAGE + vm(disk(0, "image = baton_image.base.name") + disk(1) + body, running=True)
+        return IMAGE + vm(disk(0, "image = baton_image.base.name") + disk(1) + PURGE + body, running=True)
 
     tofu.apply(config("").replace(disk(1), ""))
     first = started()
-    assert "Warning" not in tofu.apply(config("protected = true"))
+    assert "Warning" not in tofu.apply(config('nic { network = "nat" }'))
+    limited = config('protected = true\nnic {\nnetwork = "nat"\nrate = "1MiB/s"\n}')
+    assert "Warning" not in tofu.apply(limited.replace('size = "1MiB"', 'size = "2MiB"\niops = 100'))
     assert all(it["attached"] for it in admin.get("/v1/vms/db/disks")["disks"])
     assert "is protected" in tofu.refusal(IMAGE)
-    assert "wait for its next start" in tofu.apply(config("").replace("64MiB", "96MiB"))
+    larger = config('nic { network = "nat" }').replace("64MiB", "96MiB").replace('"1MiB"', '"2MiB"')
+    assert "wait for its next start" in tofu.apply(larger)
     assert started() == first
-    tofu.apply(config("allow_restart = true").replace("64MiB", "96MiB"))
+    tofu.apply(larger.replace(PURGE, PURGE + "allow_restart = true\n"))
     assert started() != first
     assert admin.get("/v1/vms/db")["memory_mib"] == 96
     admin.post("/v1/vms/db/stop", {"force": True})
     tofu.apply()
     assert admin.get("/v1/vms/db")["state"] == "running"
+
+
+def test_the_cluster_downloads_an_image(tofu: Tofu, admin: Rest) -> None:
+    handler = functools.partial(SimpleHTTPRequestHandler, directory=str(tofu.directory))
+    digest = hashlib.sha256((tofu.directory / "debian.qcow2").read_bytes()).hexdigest()
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        source = f'url = "http://127.0.0.1:{server.server_port}/debian.qcow2"\nchecksum = "sha256:{digest}"'
+        downloaded = IMAGE.replace('file = "debian.qcow2"', source)
+        assert "checksum" in tofu.refusal(downloaded.replace(digest, "0" * 64)).partition("Error")[2]
+        tofu.apply(downloaded)
+        server.shutdown()
+    assert admin.get("/v1/images/base")["size_bytes"] == MIB
+    tofu.write(IMAGE)
+    assert tofu.plan() == {"baton_image.base": "delete+create"}
+
+
+def test_an_interrupted_apply_records_its_vm(tofu: Tofu, admin: Rest) -> None:
+    # This guest has no agent, so the apply waits.
+    config = vm(disk(0) + "wait_for_address = true", running=True)
+    tofu.write(config.replace('firmware = "bios"', ""))
+    command = ["tofu", f"-chdir={tofu.directory}", "apply", "-auto-approve"]
+    with subprocess.Popen(command, env={**os.environ, **tofu.environment}, process_group=0) as applying:
+        try:
+            wait_for("the VM", lambda: [it for it in admin.get("/v1/vms")["vms"] if it["state"] == "running"])
+        finally:
+            os.killpg(applying.pid, signal.SIGINT)
+    assert admin.get("/v1/vms/db")["spec"]["boot"]["disk"]["firmware"] == "uefi"
+    assert tofu.plan() == {"baton_vm.db": "delete+create"}
 
 
 def test_bad_input_is_refused_and_changes_nothing(tofu: Tofu, admin: Rest) -> None:
@@ -294,6 +341,7 @@ def test_bad_input_is_refused_and_changes_nothing(tofu: Tofu, admin: Rest) -> No
         (IMAGE.replace("debian.qcow2", "missing.raw"), "cannot read missing.raw"),
         (vm() + 'import {\nto = baton_vm.db\nid = "db"\n}', "does not boot through firmware"),
         ('provider "baton" { token = "BT1.wrong" }\n' + vm(disk(0), name="new"), "E-TOKEN"),
+        ('provider "baton" { ca_path = "" }\n' + vm(disk(0), name="new"), "certificate"),
         ('provider "baton" { urls = ["http://localhost"] }\n' + vm(disk(0), name="new"), "expected URLs such as"),
     ]:
         assert expected in tofu.refusal(resources)

@@ -63,7 +63,11 @@ impl Resource for Vm {
             return Err(Error::invalid("protected", problem));
         }
         power::stop(client, &path)?;
-        let path = format!("{path}?keep_disks={}", prior["keep_disks"] == true);
+        let (keeps, purges) = (
+            prior["on_destroy"] == "keep",
+            prior["on_destroy"] == "purge",
+        );
+        let path = format!("{path}?keep_disks={keeps}&purge={purges}");
         client.delete(&path, Condition::Unchanged(&vm.etag))
     }
 }

@@ -33,12 +33,12 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     if !announce_replacement(prior, plan) {
         review_disks(prior, plan)?;
         review_cloud_init(prior, plan);
-    } else if prior["keep_disks"] != true
+    } else if prior["on_destroy"] != "keep"
         && elements(&config["disk"])
             .iter()
             .any(|it| !it["file"].is_null())
     {
-        let problem = "another image replaces the VM, which would delete this file; apply `keep_disks = true` first, or remove `file`";
+        let problem = "another image replaces the VM, which would delete this file; apply `on_destroy = \"keep\"` first, or remove `file`";
         return Err(Error::invalid("file", problem));
     }
     Ok(())
@@ -89,9 +89,10 @@ fn announce_replacement(prior: &Value, plan: &mut Plan) -> bool {
     if plan.replaced_by.is_empty() {
         return false;
     }
-    let fate = match prior["keep_disks"] == true {
-        true => "its current disks are kept as files",
-        false => "all of its current disks are deleted",
+    let fate = match text(&prior["on_destroy"]) {
+        "keep" => "its current disks are kept as files",
+        "purge" => "all of its current disks are deleted permanently",
+        _ => "all of its current disks are deleted",
     };
     let vm = text(&prior["name"]);
     plan.warnings.push(format!(

@@ -43,7 +43,7 @@ pub fn vm() -> Block {
         attribute("running", Bool, "Whether it should run. Default: true.").default(true),
         attribute("allow_restart", Bool, "Restart it when a change needs that. Otherwise the change waits for its next start.").default(false),
         attribute("wait_for_address", Bool, "After a start, wait until the guest agent reports an address.").default(false),
-        attribute("keep_disks", Bool, "When it is destroyed, keep its disks instead of moving them to the trash.").default(false),
+        attribute("on_destroy", Word(&["trash", "keep", "purge"]), "Whether destroying it moves its disks to the trash (the default), keeps them as files, or deletes them permanently.").default("trash"),
         attribute("node", Text, "The node that runs it.").computed(),
         attribute("addresses", List, "The IP addresses that its guest agent reports.").computed(),
     ];

@@ -101,7 +101,7 @@ fn a_replacement_never_deletes_a_file_that_it_needs() {
         config["disk"][0]["image"] = "ubuntu".into();
         config["disk"][2]["file"] = "data".into();
     });
-    assert!(planned.err().unwrap().to_string().contains("keep_disks"));
+    assert!(planned.err().unwrap().to_string().contains("on_destroy"));
 }
 
 #[test]
