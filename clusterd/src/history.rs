@@ -33,6 +33,8 @@ use crate::member::{Member, NodeHandle};
 
 const TICK: Duration = Duration::from_secs(TICK_S as u64);
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Nothing is deleted this soon after a start, while the node may still be replaying its log.
+const STARTUP_TICKS: u64 = 6;
 /// A shorter interval between two readings would make a sample imprecise.
 const SAMPLE_MS_MIN: u64 = 2_000;
 
@@ -91,7 +93,8 @@ async fn record(member: &Arc<Member>, history: &History, sampled: mpsc::Sender<T
         previous = Some(reading);
         let (me, now_s) = (member.me.node, now_s(&member.host.clock));
         // Only a node whose state is current gets a lease. An older state would lack the newest VMs.
-        let current = member.lease_is_valid().then(|| member.state());
+        let is_current = tick >= STARTUP_TICKS && member.lease_is_valid();
+        let current = is_current.then(|| member.state());
         let recording = history.with(move |store| {
             let changed = store.record(me, samples, now_s);
             store.age(tick, now_s);

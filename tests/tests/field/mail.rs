@@ -28,9 +28,13 @@ async fn configure(cluster: &TestCluster, server: &Server) -> anyhow::Result<()>
 }
 
 async fn wait_mail(cluster: &TestCluster, server: &Server, text: &str) -> anyhow::Result<String> {
-    cluster
-        .wait(text, async || Ok(server.mails_with(text).pop()))
-        .await
+    let look = async || Ok(server.mails_with(text).pop());
+    let found = cluster.wait(text, look).await;
+    if found.is_err() {
+        let status = cluster.ctl(&["status"]).await?;
+        println!("{}\n{}", status.out, server.mails_with("").join("\n"));
+    }
+    found
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -146,7 +146,12 @@ function EditDialog({ old }: { old?: Settings }) {
       onSubmit={submit}
     >
       <FieldRow wide>
-        <TextField label="Recipients" required placeholder="ops@example.com, ann@example.com" {...field("recipients")} />
+        <TextField
+          label="Recipients"
+          required
+          placeholder="ops@example.com, ann@example.com"
+          {...field("recipients")}
+        />
         <TextField label="Sender" required placeholder="baton@example.com" {...field("sender")} />
       </FieldRow>
       <FieldRow>
