@@ -32,8 +32,7 @@ pub(super) fn due(state: &ClusterState) -> Vec<OperationCommand> {
 impl ControlPass<'_> {
     pub(super) fn fill(&mut self, operation: &Operation, vm: &Vm, waited_ms: u64) -> Next {
         if vm.unfilled_disks().next().is_none() {
-            let summary = format!("filled the disks of {}", vm.name);
-            return Next::End(Ending::Succeeded(summary));
+            return Next::End(Ending::Succeeded("the disks are independent".into()));
         }
         let Some(owner) = vm.ownership.owner else {
             if vm.desired == Desired::Running && vm.held.is_none() && waited_ms < RESTART_WAIT_MS {
