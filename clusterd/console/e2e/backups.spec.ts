@@ -35,7 +35,7 @@ test("an encrypted backup is restored in place, and the previous disks return", 
   await field(dialog, "Restore").selectOption("In place of the existing VM");
   await field(dialog, "Backup key").fill("0".repeat(64));
   await button(dialog, "Restore").click();
-  await expect(dialog).toContainText("Wrong backup key");
+  await expect(dialog).toContainText(/wrong backup key/i);
   await field(dialog, "Backup key").fill(key);
   await submitOperation(page, "Restore");
   expect(await disk()).not.toBe(original);

@@ -33,7 +33,7 @@ async fn open(member: &Member, id: &str, secret: &Account) -> Result<BackupKey, 
         let message = format!(
             "no reachable node can decrypt the stored backup key {id}, as after a recovery on new hosts; add the key again"
         );
-        Fault::permanent("E-BACKUP-KEY", message)
+        Fault::permanent("E-KEY", message)
     })
 }
 

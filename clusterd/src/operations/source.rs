@@ -36,7 +36,7 @@ impl Fault {
         let code = status.metadata().get("baton-code");
         match code.and_then(|code| code.to_str().ok()) {
             Some(
-                code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE" | "E-BACKUP-KEY"),
+                code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE" | "E-KEY"),
             ) if status.code() != tonic::Code::Unavailable => {
                 Fault::permanent(code, status.message())
             }

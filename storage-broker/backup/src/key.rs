@@ -41,7 +41,7 @@ impl KeyError {
     pub fn code(&self) -> &'static str {
         match self {
             KeyError::Damaged { .. } => "E-DAMAGED",
-            _ => "E-BACKUP-KEY",
+            _ => "E-KEY",
         }
     }
 }

@@ -88,7 +88,7 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
         "vm restore {directory}/{}.json --name c --no-start",
         text(&copy, "name")
     );
-    cluster.refuses(&restore, "E-BACKUP-KEY").await?;
+    cluster.refuses(&restore, "E-KEY").await?;
     cluster
         .does(&format!("{restore} --key-file {old_key}"))
         .await?;
@@ -98,10 +98,8 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
 
     let secret = std::fs::read_to_string(&old_key)?;
     for line in ["audit", "events", "operation list", "backup key list"] {
-        ensure!(
-            !json(&cluster, line).await?.to_string().contains(&secret),
-            "{line}"
-        );
+        let output = cluster.does(&format!("-o json {line}")).await?;
+        ensure!(!output.contains(&secret), "{line}");
     }
     ensure!(!any_file_contains(
         &cluster.local.nodes[0].folder,

@@ -250,21 +250,12 @@ async fn a_schedule_finds_damage_and_starts_a_new_chain() -> anyhow::Result<()> 
     shift_hours(26)?;
     let text = alert(&cluster, "backup-verify-failed").await?;
     ensure!(text.contains(&first), "{text}");
-    let replaced = cluster.wait("a new backup", async || {
+    let replaced = cluster.wait("a new backup to replace the damaged one", async || {
         let listed = json(&cluster, "backup list db --volume vol-a").await?;
-        Ok((!listed[1].is_null()).then_some(listed))
+        Ok((listed[0]["name"] != *first).then_some(listed))
     });
     let listed = replaced.await?;
-    ensure!(
-        listed[0]["problem"] != "" && listed[1]["full"] == true,
-        "{listed}"
-    );
-
-    let delete = format!("-y backup delete {first} --volume vol-a");
-    // The new backup's operation may still be pruning.
-    let deleted = cluster.wait("the deletion", async || {
-        Ok(cluster.does(&delete).await.ok())
-    });
-    deleted.await?;
+    ensure!(listed[0]["full"] == true, "{listed}");
+    shift_hours(28)?;
     alert_ends(&cluster, "backup-verify-failed").await
 }

@@ -1,11 +1,12 @@
 //! A restore in place keeps the VM's identity, loses nothing, and can be undone.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use tests::cluster::TestCluster;
+use tests::ctl::{CommandOutput, run_with};
 use tests::ensure_data;
 
 use super::backups::{back_up, one_node};
-use super::operations::{contents, json, stopped_vm};
+use super::operations::{contents, json, stopped_vm, text};
 
 /// The parts of `db` that a restore must keep.
 async fn identity(cluster: &TestCluster) -> anyhow::Result<String> {
@@ -15,6 +16,17 @@ async fn identity(cluster: &TestCluster) -> anyhow::Result<String> {
         "{} {} {} {}",
         vm["id"], spec["uuid"], spec["tags"], spec["nics"]
     ))
+}
+
+/// Runs a command as an operator who is limited to a tag.
+async fn as_team(cluster: &TestCluster, tag: &str, line: &str) -> anyhow::Result<CommandOutput> {
+    let create = format!("token create {tag} --role operator --tag {tag}");
+    let token = json(cluster, &create).await?;
+    let server = cluster.address_of("n1").context("an address")?;
+    let home = cluster.local.plan.folder.join("home").display().to_string();
+    let line = format!("--server {server} --token {} {line}", text(&token, "token"));
+    let words: Vec<&str> = line.split(' ').collect();
+    run_with("clusterctl", &words, &[("XDG_CONFIG_HOME", &home)]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,7 +59,9 @@ async fn a_restore_in_place_keeps_the_vm_and_its_previous_disks() -> anyhow::Res
         .does(&format!("backup verify {backup} --volume vol-a"))
         .await?;
 
-    cluster.does(&format!("{restore} --no-start")).await?;
+    as_team(&cluster, "other", &restore).await?.ended(3)?;
+    let restore = format!("{restore} --no-start");
+    as_team(&cluster, "prod", &restore).await?.ended(0)?;
     ensure_data!(contents(&cluster, "db").await? == saved);
     ensure!(identity(&cluster).await? == before);
     ensure!(json(&cluster, "vm show db").await?["spec"]["memory_mib"] == 64);

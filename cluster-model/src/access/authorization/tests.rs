@@ -276,6 +276,8 @@ fn scoped_token_reaches_only_tagged_vms() {
             let of_machine = OPERATOR.contains(&call.as_str())
                 && (call.as_str().starts_with("Vm")
                     || call.as_str().starts_with("Operation")
+                    || call.as_str().starts_with("BackupFiles")
+                    || call == Call::SnapshotDescribe
                     || [Call::MigrationCancel, Call::MigrationLimit].contains(&call))
                 && ![
                     Call::VmBackupVerify,

@@ -74,10 +74,7 @@ impl ClusterState {
 
     /// Whether a VM is idle enough for other disks to take the place of its own. `restore` is the operation that asks.
     pub(crate) fn can_replace_disks(&self, vm: &Vm, restore: Option<OperationId>) -> bool {
-        // A fill has nothing left to do once its disks are gone.
-        let uses_disks = |it: &Operation| {
-            Some(it.id) != restore && it.task.vm() == Some(vm.id) && it.task.kind() != "fill"
-        };
+        let uses_disks = |it: &Operation| Some(it.id) != restore && it.task.vm() == Some(vm.id);
         vm.desired == super::Desired::Stopped
             && vm.ownership.owner.is_none()
             && vm.merge().is_none()

@@ -22,6 +22,7 @@ messages! {
     BackupKeySelected(volume, id) "new backups on {volume} are encrypted with the key {id}"
     BackupEncryptionOff(volume) "new backups on {volume} are not encrypted"
     BackupKeyRemoved(id) "removed the backup key {id}"
+    BackupKeyUnknown(id) "there is no backup key {id}"
     BackupKeyInUse(id, volume) "{id} encrypts the backups on {volume}; first select another key for that volume"
     LimitBackupKeys "backup keys"
 

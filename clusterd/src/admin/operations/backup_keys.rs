@@ -14,7 +14,7 @@ use vm_backup::BackupKey;
 use super::OperationsService;
 use super::backup_access::parse_key;
 use crate::admin::Principal;
-use crate::admin::error::{invalid, status};
+use crate::admin::error::{invalid, not_found, status};
 use crate::admin::pipeline::grpc_service;
 use crate::admin::service::{AdminService, parse_change, volume_named};
 use crate::host::accounts;
@@ -86,6 +86,13 @@ impl BackupKeysService {
         command: KeyCommand,
     ) -> Result<Done, Status> {
         let change = parse_change(principal, change)?;
+        let state = self.admin.cluster_state()?;
+        if let KeyCommand::Use { id: Some(id), .. } | KeyCommand::Remove { id } = &command
+            && !state.operations.keys.contains_key(id)
+            && self.admin.answered(&change)?.is_none()
+        {
+            return Err(not_found(&state, "backup key", id));
+        }
         let command = OperationCommand::BackupKey(command);
         let (index, _) = self.operations.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

@@ -105,7 +105,7 @@ pub(in crate::admin) fn fault_status(fault: Fault) -> Status {
             let (grpc, code) = match failure.code.as_str() {
                 "E-NOTFOUND" => (Code::NotFound, "E-NOTFOUND"),
                 "E-DAMAGED" => (Code::DataLoss, "E-DAMAGED"),
-                "E-BACKUP-KEY" => (Code::FailedPrecondition, "E-BACKUP-KEY"),
+                "E-KEY" => (Code::FailedPrecondition, "E-KEY"),
                 "E-SNAPSHOT" => (Code::Aborted, "E-SNAPSHOT"),
                 _ => (Code::FailedPrecondition, "E-STORAGE"),
             };

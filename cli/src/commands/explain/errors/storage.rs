@@ -4,19 +4,6 @@ use super::ErrorCode;
 
 pub(super) const CODES: &[ErrorCode] = &[
     ErrorCode {
-        name: "E-BACKUP-KEY",
-        meaning: "The key of an encrypted VM backup is missing, wrong or malformed.",
-        causes: &[
-            "The backup was made with an earlier key, or by another cluster.",
-            "The cluster was recovered on new hosts, which cannot decrypt its stored keys.",
-        ],
-        next_steps: &[
-            "Find the key's ID in `clusterctl backup list`.",
-            "Pass that key with `--key-file`, or store it with `clusterctl backup key add`.",
-        ],
-        manual: Some("how-to/backup-encryption.md"),
-    },
-    ErrorCode {
         name: "E-DAMAGED",
         meaning: "A VM backup or an image failed an integrity check.",
         causes: &[
@@ -62,6 +49,19 @@ pub(super) const CODES: &[ErrorCode] = &[
              on every node.",
         ],
         manual: Some("storage.md#images"),
+    },
+    ErrorCode {
+        name: "E-KEY",
+        meaning: "The key of an encrypted VM backup is missing, wrong or malformed.",
+        causes: &[
+            "The backup was made with an earlier key, or by another cluster.",
+            "The cluster was recovered on new hosts, which cannot decrypt its stored keys.",
+        ],
+        next_steps: &[
+            "Find the key's ID in `clusterctl backup list`.",
+            "Pass that key with `--key-file`, or store it with `clusterctl backup key add`.",
+        ],
+        manual: Some("how-to/backup-encryption.md"),
     },
     ErrorCode {
         name: "E-SNAPSHOT",

@@ -1,6 +1,5 @@
 //! Adds, selects and removes the keys that encrypt VM backups.
 
-use super::unknown;
 use crate::ids::VolumeId;
 use crate::replicated::apply::Entry;
 use crate::replicated::apply::specs::bad;
@@ -65,7 +64,7 @@ impl ClusterState {
     fn use_key(&mut self, volume: VolumeId, id: Option<&str>) -> Result<(), Rejection> {
         self.file_volume(volume)?;
         if let Some(id) = id.filter(|id| !self.operations.keys.contains_key(*id)) {
-            return Err(unknown("backup key", id));
+            return bad("key", text!(BackupKeyUnknown, id));
         }
         let volumes = &self.volumes;
         for (known, key) in &mut self.operations.keys {
@@ -79,8 +78,9 @@ impl ClusterState {
     }
 
     fn remove_key(&mut self, id: &str) -> Result<(), Rejection> {
-        let key = self.operations.keys.get(id);
-        let key = key.ok_or_else(|| unknown("backup key", id))?;
+        let Some(key) = self.operations.keys.get(id) else {
+            return bad("key", text!(BackupKeyUnknown, id));
+        };
         if let Some(volume) = key.volumes.iter().find_map(|it| self.volumes.get(it)) {
             return bad("key", text!(BackupKeyInUse, id, volume = volume.name));
         }

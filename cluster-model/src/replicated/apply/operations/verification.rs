@@ -13,6 +13,9 @@ use crate::text::text;
 /// A verification that could not read the backups is repeated after this long, or after its interval if that is shorter.
 const RETRY_MS: u64 = 3_600_000;
 
+/// The same for one that found damage. The schedule's prune may remove that, and the alert should then end.
+const RECHECK_MS: u64 = 86_400_000;
+
 impl ClusterState {
     pub(super) fn run_verification(
         &mut self,
@@ -85,9 +88,11 @@ impl ClusterState {
                     Ending::Succeeded(_) if may_be_repaired => it.due_at_ms = 0,
                     Ending::Failed(failure) if is_own => {
                         it.error = Some(failure.message.clone());
-                        if failure.code != "E-DAMAGED" {
-                            it.due_at_ms = it.due_at_ms.min(at_ms.saturating_add(RETRY_MS));
-                        }
+                        let wait_ms = match failure.code.as_str() {
+                            "E-DAMAGED" => RECHECK_MS,
+                            _ => RETRY_MS,
+                        };
+                        it.due_at_ms = it.due_at_ms.min(at_ms.saturating_add(wait_ms));
                     }
                     _ => {}
                 }

@@ -34,7 +34,7 @@ export function FilesDialog({ backup }: { backup: Backup }) {
   const [key, setKey] = useState("");
   const open: Open = (signal) => openSession(backup, key, signal);
   const { data, error, reload } = useLoad(`key ${key}`, open, ONCE);
-  const needsKey = error instanceof ApiError && error.code === "E-BACKUP-KEY";
+  const needsKey = error instanceof ApiError && error.code === "E-KEY";
   return (
     <Dialog wide title={`Files of ${backup.vm}, ${dateTime(backup.taken_at)}`}>
       {data && <Browser backup={backup.name} first={data} open={open} />}
