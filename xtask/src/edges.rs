@@ -83,6 +83,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/trust/exchange.rs",
     "clusterd/src/trust/renewal.rs", // calls the signing nodes
     "monitor-core/src/control.rs",
+    "monitor-core/src/control/fill.rs",
     "monitor-core/src/control/send_request.rs",
     "monitor-core/src/monitor/status.rs",
     "storage-broker/src/copies.rs",

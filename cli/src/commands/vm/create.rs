@@ -22,7 +22,11 @@ use crate::value_error::ValueError;
 
 /// `vm create`.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("address", |address| address.requires("nic")))]
+#[command(
+    mut_arg("address", |address| address.requires("nic")),
+    mut_arg("user", |user| user.requires("login")),
+    group = clap::ArgGroup::new("login").args(["ssh_key", "password_file", "ask_password"]).multiple(true),
+)]
 pub struct CreateArgs {
     /// The VM's name, using a-z, 0-9 and '-'.
     name: String,
