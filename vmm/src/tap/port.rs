@@ -49,9 +49,6 @@ impl PluggedTap {
             let switch = relay::connect(switch, &nic.mac);
             return (switch.and_then(PluggedTap::relayed)).map_err(bridge_error(nic));
         }
-        if let Err(error) = rate::remove_unused_devices() {
-            tracing::debug!(%error, "cannot remove the IFB devices of former taps");
-        }
         let tap = PluggedTap::open_with(&nic.tap, &nic.bridge, nic.vlan, mode)?;
         add_trunks(nic)?;
         finish(nic)?;
@@ -128,6 +125,9 @@ fn finish(nic: &MachineNic) -> Result<(), PortError> {
 }
 
 fn set_rate(nic: &MachineNic, mtu: u16) -> Result<(), PortError> {
+    if let Err(error) = rate::remove_unused_devices() {
+        tracing::debug!(%error, "cannot remove the IFB devices of former taps");
+    }
     rate::set(&nic.tap, mtu, nic.rate_bytes_s).map_err(|source| PortError::Rate {
         mac: nic.mac.clone(),
         source,

@@ -10,7 +10,8 @@ const UNIT_BYTES = { "MB/s": 1_000_000, "Mbit/s": 125_000 };
 type Unit = keyof typeof UNIT_BYTES;
 
 /** A rate as a number of `unit`, or empty if there is no limit. */
-export const rateText = (bytes: number | null | undefined, unit: Unit) => (bytes ? String(bytes / UNIT_BYTES[unit]) : "");
+export const rateText = (bytes: number | null | undefined, unit: Unit) =>
+  bytes ? String(bytes / UNIT_BYTES[unit]) : "";
 /** Returns bytes per second, 0 for an empty field, or NaN. */
 export const parseRate = (text: string, unit: Unit) => Math.round(Number(text) * UNIT_BYTES[unit]);
 
