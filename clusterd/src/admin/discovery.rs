@@ -18,7 +18,7 @@ use super::{Backend, BackendError, NodeBackend};
 use crate::member::NodeHandle;
 
 /// The services for clients. The others are for nodes.
-const SERVICES: [&str; 15] = [
+const SERVICES: [&str; 16] = [
     proto::admin::backup_files_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
     operations_server::SERVICE_NAME,
@@ -33,6 +33,7 @@ const SERVICES: [&str; 15] = [
     proto::admin::mail_server::SERVICE_NAME,
     proto::admin::backup_keys_server::SERVICE_NAME,
     proto::admin::disks_server::SERVICE_NAME,
+    proto::admin::fills_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
 ];
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

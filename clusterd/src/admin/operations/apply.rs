@@ -287,10 +287,18 @@ impl OperationsService {
         if request.dry_run {
             return self.try_start(task).map(|()| reply);
         }
-        match state.level >= OPERATIONS {
-            true => reply.operation = Some(self.start(&change, task).await?),
-            false => self.apply_in_steps(&change, task).await?,
-        }
+        let applied = match state.level >= OPERATIONS {
+            true => self.start(&change, task).await.map(Some),
+            false => self.apply_in_steps(&change, task).await.map(|()| None),
+        };
+        // The log reports a lost race as an invalid specification.
+        reply.operation = applied.map_err(|refusal| {
+            let state = self.admin.state();
+            let vm = existing.and_then(|vm| state.vms.get(&vm.id));
+            vm.filter(|_| refusal.code() == Code::InvalidArgument)
+                .and_then(|vm| crate::admin::vm::revision::check(vm, request.defined).err())
+                .unwrap_or(refusal)
+        })?;
         reply.after = match self.admin.state().vm_named(&name).map(|vm| vm.id) {
             Some(vm) => self.admin.prepared_reply(vm).await?.vm,
             None => None,
