@@ -121,6 +121,7 @@ impl QemuDriver {
             guest: self.guest.clone(),
             compatibility: self.compatibility(),
             regions: self.hot_add.regions(),
+            pauses_first: self.hot_add.loses_writes(),
             disks: self.disks.each(|drive| drive.served.clone()).into(),
             listener: self.listener.clone(),
             attempt: Arc::default(),
@@ -261,6 +262,11 @@ impl Hypervisor for QemuDriver {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.guest.links().vhost_warning());
         warnings.extend(self.hot_add.warning());
+        if self.hot_add.loses_writes() {
+            warnings.push(
+                "without KVM, a VM with added memory or NUMA nodes pauses for the whole of a migration".into(),
+            );
+        }
         if let Some(needed) = self.certificate
             && self
                 .nvram

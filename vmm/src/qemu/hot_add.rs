@@ -15,6 +15,7 @@ use crate::qemu_process::{AddedDevice, ComputeLayout};
 #[derive(Debug)]
 pub(super) struct HotAdd {
     layout: ComputeLayout,
+    is_emulated: bool,
     /// The devices that QEMU has, in the order of [`ComputeLayout::devices`].
     plugged: Mutex<Vec<AddedDevice>>,
     /// The reason that QEMU lacks some of the record's.
@@ -28,6 +29,7 @@ impl HotAdd {
         HotAdd {
             plugged: Mutex::new(layout.devices(&file.wishes.added)),
             failure: Mutex::default(),
+            is_emulated: file.qemu.as_ref().is_some_and(|qemu| !qemu.kvm),
             layout,
         }
     }
@@ -49,6 +51,14 @@ impl HotAdd {
     pub fn hardware(&self) -> Vec<String> {
         let describe = |it: &AddedDevice| format!("-device {} ({} MiB)", it.device, it.memory_mib);
         self.plugged.locked().iter().map(describe).collect()
+    }
+
+    /// Whether QEMU would miss writes while it copies the memory of the running guest. An emulated CPU keeps writing
+    /// unnoticed to every RAM block but the first, because QEMU resets its TLB at the wrong address
+    /// (`cpu_physical_memory_sync_dirty_bitmap`, as of QEMU 10.0).
+    pub fn loses_writes(&self) -> bool {
+        let has_modules = self.memory_mib() > self.layout.boot_memory_mib;
+        self.is_emulated && (has_modules || self.layout.numa_nodes() > 1)
     }
 
     pub fn warning(&self) -> Option<String> {

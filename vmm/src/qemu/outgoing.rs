@@ -46,6 +46,8 @@ const DOWNTIME_MS_MIN: u64 = 1;
 const DOWNTIME_MS_MAX: u64 = 2_000_000;
 /// More than any link carries: the engine applies the bandwidth limit.
 const BYTES_S_MAX: u64 = 1 << 40;
+/// A rate at which the largest guest fits into the shortest downtime limit.
+const INSTANT_BYTES_S: u64 = 1 << 52;
 /// The lowest rate that QEMU does not treat as unlimited.
 const BYTES_S_MIN: u64 = 10;
 /// QEMU's first throttling step and the following ones, percent.
@@ -74,6 +76,8 @@ pub(super) struct OutgoingStream {
     pub guest: Arc<QemuGuest>,
     pub compatibility: Arc<Compatibility>,
     pub regions: Vec<Region>,
+    /// Whether a running guest must pause before any memory is copied; see [`super::hot_add::HotAdd::loses_writes`].
+    pub pauses_first: bool,
     pub disks: Arc<[Arc<dyn Disk>]>,
     pub listener: Option<Arc<MigrationListener>>,
     pub attempt: Arc<Attempt>,
@@ -272,13 +276,19 @@ impl OutgoingStream {
         // Auto-converge cannot be enabled later. QEMU compares the dirtied with the sent bytes, which are equal for any
         // guest in its last passes, so until `allow_throttling` it gets the highest trigger and the lowest throttling
         // that it accepts (migration_trigger_throttle in migration/ram.c).
-        let parameters = json!({
+        let mut parameters = json!({
             "downtime-limit": DOWNTIME_MS_MIN,
             "max-bandwidth": BYTES_S_MAX,
             "throttle-trigger-threshold": 100,
             "cpu-throttle-initial": 1,
             "max-cpu-throttle": 1,
         });
+        if self.pauses_first && guest.runs() {
+            // The stream's setup uses up this rate, and by its first estimate QEMU expects to send everything at once. It
+            // lifts the rate limit for the switchover.
+            parameters["max-bandwidth"] = BYTES_S_MIN.into();
+            parameters["avail-switchover-bandwidth"] = INSTANT_BYTES_S.into();
+        }
         guest.ask("migrate-set-parameters", parameters)?;
         let uri = match socket {
             Some(socket) => guest

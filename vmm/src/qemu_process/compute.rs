@@ -46,7 +46,7 @@ impl ComputeLayout {
         }
     }
 
-    fn numa_nodes(&self) -> u32 {
+    pub fn numa_nodes(&self) -> u32 {
         self.options.numa_nodes.unwrap_or(1)
     }
 
