@@ -69,6 +69,7 @@ async fn apply_command(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long qemu"]
 async fn grown_vm_migrates_with_its_limits() -> anyhow::Result<()> {
     if !worker_or_skip("grown_vm_migrates_with_its_limits") {
         return Ok(());
