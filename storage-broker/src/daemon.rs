@@ -132,6 +132,7 @@ impl Broker for BrokerService {
             version: env!("CARGO_PKG_VERSION").into(),
             pid: std::process::id(),
             level: cluster_model::LEVELS.newest,
+            follows_snapshot_layouts: true,
             writers: self.writers.count(),
             source_address: Some(
                 self.dialer

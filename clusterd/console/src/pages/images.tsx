@@ -68,17 +68,17 @@ export default function Images() {
   const taken = query.data?.images.map(({ name }) => name) ?? [];
   const actions = (
     <>
-    <Button icon={Download} operation="ImageDownload" onClick={() => openDialog(<DownloadDialog taken={taken} />)}>
-      Download from URL
-    </Button>
-    <Button
-      variant="primary"
-      icon={Upload}
-      operation="ImageUpload"
-      onClick={() => openDialog(<UploadDialog taken={taken} />)}
-    >
-      Upload image
-    </Button>
+      <Button icon={Download} operation="ImageDownload" onClick={() => openDialog(<DownloadDialog taken={taken} />)}>
+        Download from URL
+      </Button>
+      <Button
+        variant="primary"
+        icon={Upload}
+        operation="ImageUpload"
+        onClick={() => openDialog(<UploadDialog taken={taken} />)}
+      >
+        Upload image
+      </Button>
     </>
   );
   const empty = (

@@ -28,7 +28,7 @@ impl ClusterState {
         let kind = match spec {
             None => {
                 let removed = self.operations.snapshot_schedules.remove(name);
-                removed.ok_or_else(|| unknown("snapshot schedule", name))?;
+                removed.ok_or_else(|| unknown("schedule", name))?;
                 self.disown_snapshots(name);
                 "schedule.removed"
             }
@@ -100,7 +100,7 @@ impl ClusterState {
 
     fn snapshot_schedule(&self, name: &Name) -> Result<&SnapshotSchedule, Rejection> {
         let schedule = self.operations.snapshot_schedules.get(name);
-        (schedule.map(|it| &**it)).ok_or_else(|| unknown("snapshot schedule", name))
+        (schedule.map(|it| &**it)).ok_or_else(|| unknown("schedule", name))
     }
 
     pub(super) fn run_snapshot_schedule(

@@ -67,13 +67,26 @@ export function Snapshots({ vm }: { vm: Vm }) {
             </Button>
           )}
           <Menu small label={`Actions for ${snapshot.name}`}>
-            <MenuItem icon={Pencil} operation="SnapshotDescribe" onClick={() => openDialog(<DescribeDialog vm={vm} snapshot={snapshot} />)}>
+            <MenuItem
+              icon={Pencil}
+              operation="SnapshotDescribe"
+              onClick={() => openDialog(<DescribeDialog vm={vm} snapshot={snapshot} />)}
+            >
               Edit description
             </MenuItem>
-            <MenuItem icon={Disc3} operation="ImageCreate" onClick={() => openDialog(<MakeImageDialog vm={vm} snapshot={snapshot} />)}>
+            <MenuItem
+              icon={Disc3}
+              operation="ImageCreate"
+              onClick={() => openDialog(<MakeImageDialog vm={vm} snapshot={snapshot} />)}
+            >
               Make image
             </MenuItem>
-            <MenuItem danger icon={Trash2} operation="SnapshotDelete" onClick={() => openDialog(<DeleteDialog vm={vm} snapshot={snapshot} />)}>
+            <MenuItem
+              danger
+              icon={Trash2}
+              operation="SnapshotDelete"
+              onClick={() => openDialog(<DeleteDialog vm={vm} snapshot={snapshot} />)}
+            >
               Delete
             </MenuItem>
           </Menu>
@@ -94,25 +107,32 @@ export function Snapshots({ vm }: { vm: Vm }) {
   );
   return (
     <>
-    <Card flush title="Snapshots" actions={take}>
-      <Table
-        label="Snapshots"
-        rows={snapshots}
-        columns={columns}
-        rowKey={({ id }) => id}
-        sortBy="Taken"
-        descending
-        empty={empty}
-      />
-    </Card>
-    <SnapshotSchedules vm={vm.name} />
+      <Card flush title="Snapshots" actions={take}>
+        <Table
+          label="Snapshots"
+          rows={snapshots}
+          columns={columns}
+          rowKey={({ id }) => id}
+          sortBy="Taken"
+          descending
+          empty={empty}
+        />
+      </Card>
+      <SnapshotSchedules vm={vm.name} />
     </>
   );
 }
 
 function DescriptionField(props: Binding<string>) {
   const isLong = new TextEncoder().encode(props.value).length > DESCRIPTION_BYTES_MAX;
-  return <TextField label="Description" rows={3} problem={isLong && `Use at most ${DESCRIPTION_BYTES_MAX} bytes.`} {...props} />;
+  return (
+    <TextField
+      label="Description"
+      rows={3}
+      problem={isLong && `Use at most ${DESCRIPTION_BYTES_MAX} bytes.`}
+      {...props}
+    />
+  );
 }
 
 function DescribeDialog({ vm, snapshot: { name, description: old } }: { vm: Vm; snapshot: Snapshot }) {
@@ -134,7 +154,10 @@ export function SnapshotDialog({ vm }: { vm: Vm }) {
   const { values, field } = useForm({ name: "", memory: false, description: "" });
   const { name, memory, description } = values;
   const take = async () => {
-    await call(memory ? "SnapshotCreateWithMemory" : "SnapshotCreate", { path: { vm: vm.name, snapshot: name }, body: { description } });
+    await call(memory ? "SnapshotCreateWithMemory" : "SnapshotCreate", {
+      path: { vm: vm.name, snapshot: name },
+      body: { description },
+    });
     toast(`Taking snapshot ${name} of ${vm.name}.`);
   };
   return (
@@ -173,9 +196,13 @@ function RevertDialog({ vm, snapshot }: { vm: Vm; snapshot: Snapshot }) {
         At the next start, the disks return to their state of {dateTime(snapshot.at)}. Later writes are lost, unless
         another snapshot has them.
       </p>
-      {later_disks.length > 0 && <Notice tone="info">Disks that were added later keep their data: {disks(later_disks)}.</Notice>}
+      {later_disks.length > 0 && (
+        <Notice tone="info">Disks that were added later keep their data: {disks(later_disks)}.</Notice>
+      )}
       {grown_disks.length > 0 && (
-        <Notice tone="warn">Disks that have grown keep their size, and the added part is erased: {disks(grown_disks)}.</Notice>
+        <Notice tone="warn">
+          Disks that have grown keep their size, and the added part is erased: {disks(grown_disks)}.
+        </Notice>
       )}
       {snapshot.memory && !canResume && <p>The saved memory no longer fits the disks, so the VM boots.</p>}
       {canResume && (
