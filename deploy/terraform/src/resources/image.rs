@@ -34,7 +34,7 @@ impl Resource for Image {
             attribute("kind", Kind::Word(&["disk", "iso", "firmware"]), "Default: `disk`.").default("disk").replaces().at("/kind"),
             attribute("file", Kind::Text, "A local raw, qcow2 or ISO file to upload."),
             attribute("file_hash", Kind::Text, "Any text that changes with the file, such as `filesha256(PATH)`."),
-            attribute("url", Kind::Text, "A URL from which the cluster downloads it. Needs the admin role."),
+            attribute("url", Kind::Text, "A URL from which the cluster downloads it. Needs the admin role.").sensitive(),
             attribute("checksum", Kind::Text, "The checksum of the download: `sha256:HEX` or `sha512:HEX`."),
             attribute("vm", Kind::Text, "The ID or name of a VM whose disk is copied."),
             attribute("snapshot", Kind::Text, "The VM's snapshot to copy. Default: its current contents."),

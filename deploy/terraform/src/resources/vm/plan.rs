@@ -22,6 +22,12 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
             .collect();
     }
     state["cloud_init"] = schema::cloud_init().plan(&prior["cloud_init"], &config["cloud_init"]);
+    let has_file = (elements(&config["disk"]).iter()).any(|it| !it["file"].is_null());
+    // A tainted VM is planned like a new one, and destroyed first.
+    if prior.is_null() && has_file && state["on_destroy"] != "keep" {
+        let problem = "replacing this VM would delete the file; set `on_destroy = \"keep\"`";
+        return Err(Error::invalid("file", problem));
+    }
     if prior.is_null() || state == prior {
         return Ok(());
     }
@@ -33,11 +39,7 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     if !announce_replacement(prior, plan) {
         review_disks(prior, plan)?;
         review_cloud_init(prior, plan);
-    } else if prior["on_destroy"] != "keep"
-        && elements(&config["disk"])
-            .iter()
-            .any(|it| !it["file"].is_null())
-    {
+    } else if prior["on_destroy"] != "keep" && has_file {
         let problem = "another image replaces the VM, which would delete this file; apply `on_destroy = \"keep\"` first, or remove `file`";
         return Err(Error::invalid("file", problem));
     }

@@ -99,7 +99,7 @@ pub fn cloud_init() -> Block {
         attribute("gateways", List, "The default gateways.").at("/options/gateways"),
         attribute("dns", List, "The DNS servers.").at("/options/dns"),
         attribute("user_data", Text, "A cloud-config or script, instead of `user`, `ssh_keys` and `password`.").sensitive().at("/user_data"),
-        attribute("network_config", Text, "A network configuration, instead of `addresses`.").at("/network_config"),
+        attribute("network_config", Text, "A network configuration, instead of `addresses`.").sensitive().at("/network_config"),
         attribute("generation", Number, "Raise it to run cloud-init again at the next start.").chosen().at("/generation"),
     ])
 }
