@@ -145,7 +145,9 @@ export function EditDialog({ vm }: { vm: Vm }) {
           label="vCPUs"
           min={1}
           max={256}
-          hint={vm.node && (maxVcpus ? `An increase up to ${maxVcpus} applies immediately.` : "Applies at the next start.")}
+          hint={
+            vm.node && (maxVcpus ? `An increase up to ${maxVcpus} applies immediately.` : "Applies at the next start.")
+          }
           {...field("cpu")}
         />
         <MemoryField
