@@ -3,7 +3,18 @@
 import { button, expect, fill, openDialog, stateOf, submit, test } from "./support/test.ts";
 
 test("a VM with a maximum grows while it runs", async ({ admin: page, cluster }) => {
-  await cluster.ctl("vm", "create", "app", "--no-start", "--firmware", "bios", "--memory", "128", "--disk", "vol-a:1MiB");
+  await cluster.ctl(
+    "vm",
+    "create",
+    "app",
+    "--no-start",
+    "--firmware",
+    "bios",
+    "--memory",
+    "128",
+    "--disk",
+    "vol-a:1MiB",
+  );
   await page.goto("/#/vms/app/hardware");
   const dialog = await openDialog(page, "Change options");
   await fill(dialog, { "Maximum vCPUs": "4", "Maximum memory": "1G", Sockets: "3" });
