@@ -43,4 +43,8 @@ test("a running VM's limits and interface change in place", async ({ admin: page
   await field(dialog, "Network boot (PXE)").selectOption("first");
   await submit(page, "Save");
   await expect(page.getByRole("main")).toContainText("Network, Disk, CD");
+
+  // Later tests share the cluster, and Create VM would suggest these networks.
+  await cluster.ctl("vm", "delete", "router", "--yes");
+  for (const network of ["nat", "other"]) await cluster.ctl("network", "remove", network);
 });
