@@ -41,8 +41,8 @@ pub(crate) enum Error {
     Mount { device: String, reason: String },
     #[error("cannot read {path}, because its file system or the backup is damaged: {reason}")]
     Unreadable { path: String, reason: String },
-    #[error("this node already has {0} backups open for browsing; try again in a minute")]
-    Busy(usize),
+    #[error("too many backups are open for browsing on this node; try again in a minute")]
+    Busy,
     #[error("the session has ended; open the backup again")]
     NoSession,
     #[error(

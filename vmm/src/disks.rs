@@ -308,6 +308,11 @@ pub(crate) async fn open_disks_on(
                     image: open_file(thread, &image, local_image, &dialer).await?,
                     map: open_file(thread, &map, local_map, &dialer).await?,
                 };
+                let expected = (recorded.backing.as_ref()).map_or(0, |it| it.image.file.size_bytes);
+                if backing.image.size_bytes() < expected {
+                    let problem = format!("the image of disk {index} is truncated");
+                    return Err(BuildError::Pc(problem.into()));
+                }
                 let disk = BackedDisk::new(disk, backing);
                 let disk = disk.map_err(|source| BuildError::Pc(source.into()))?;
                 WatchedDisk::over_backed(disk, map.path.to_string(), kept)

@@ -7,14 +7,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
+use proto::admin::{
+    ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView, OperationListRequest,
+    VmListRequest,
+};
 
 pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
 use self::import::{Source, list};
-use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::upload::{self, Checksum, ImageFormat};
+use crate::{Context, operations};
 
 // `Command` is public, so a new variant there would break programs that match on it.
 #[derive(Debug, Subcommand)]
@@ -82,7 +85,7 @@ Examples:
         /// The image's name.
         name: String,
     },
-    /// Delete an image. VMs created from the image have their own disks and are not affected.
+    /// Delete an image, after running VMs have copied it. An image that other disks still read cannot be deleted.
     #[command(alias = "rm")]
     Delete {
         /// The image's name.
@@ -145,7 +148,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 change: c.change(),
                 name: name.clone(),
             };
-            let done = c.connect().await?.api.image_delete(request).await?;
+            let mut connection = c.connect().await?;
+            await_fills(c, &mut connection, &name).await?;
+            let done = connection.api.image_delete(request).await?;
             match c.output {
                 Format::Json => output::json(&done.into_inner())?,
                 Format::Table => output::text(format!("✔ image {name} is being deleted"))?,
@@ -153,6 +158,36 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits for the running VMs that are still copying an image, so that a script can delete it right after it created them.
+async fn await_fills(
+    c: &Context,
+    connection: &mut Connection,
+    image: &str,
+) -> Result<(), CliError> {
+    if !operations::has_level(connection, 4).await? {
+        return Ok(());
+    }
+    let listed = connection
+        .operations
+        .operation_list(OperationListRequest {});
+    let listed = listed.await?.into_inner().operations;
+    for fill in (listed.into_iter()).filter(|it| it.kind == "fill" && operations::is_open(it)) {
+        let request = VmListRequest {
+            name: fill.vm.clone(),
+            ..VmListRequest::default()
+        };
+        let vms = connection.api.vm_list(request).await?.into_inner().vms;
+        let mut disks = vms
+            .into_iter()
+            .filter_map(|vm| vm.image_disks)
+            .flat_map(|it| it.disks);
+        if disks.any(|disk| disk.image == image) {
+            operations::wait(connection, fill, operations::timeout(c)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints a new image, and how to use it.

@@ -126,8 +126,9 @@ pub(in crate::admin) fn vm_with_name_or_uuid<'s>(
     state: &'s ClusterState,
     text: &str,
 ) -> Option<&'s Vm> {
-    let by_name = Name::new(text).ok().and_then(|name| state.vm_named(&name));
-    by_name.or_else(|| state.vm_known_as(text.parse().ok()?))
+    // The UUID comes first, or one team could intercept another's requests by naming a VM after it.
+    let by_uuid = text.parse().ok().and_then(|uuid| state.vm_known_as(uuid));
+    by_uuid.or_else(|| state.vm_named(&Name::new(text).ok()?))
 }
 
 /// The migration with that id, `m-12` or `12`.

@@ -17,6 +17,7 @@ use super::path::{self, GuestPath};
 
 /// libguestfs keeps its appliance here, in a directory for each user. Unlike `/tmp`, it is not in memory.
 const CACHE: &str = "/var/tmp";
+const DIRECTORY_PREFIX: &str = "baton-files-";
 const MEMORY_MIB: &str = "768";
 /// The first start also builds the appliance, and the CPU may be emulated.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -24,6 +25,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// Each file system costs several commands, and the guest decides how many there are.
 const FILE_SYSTEMS_MAX: usize = 256;
+/// The longest label of NTFS and Btrfs.
+const LABEL_BYTES_MAX: usize = 256;
 const PAGE_ENTRIES: usize = 500;
 /// Half of the largest reply that libguestfs guarantees.
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -79,8 +82,9 @@ pub(crate) struct Appliance {
 impl Appliance {
     pub(super) async fn start(host: Host, disks: Vec<DiskReader>) -> Result<Appliance, Error> {
         let failed = |error: std::io::Error| Error::Appliance(format!("{CACHE}: {error}"));
+        let _ = tokio::task::spawn_blocking(remove_abandoned_directories).await;
         // The directory is removed after the start, so that a crash cannot leave the overlays' data behind.
-        let directory = (tempfile::Builder::new().prefix("baton-files-"))
+        let directory = (tempfile::Builder::new().prefix(DIRECTORY_PREFIX))
             .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
             .tempdir_in(CACHE)
             .map_err(failed)?;
@@ -131,7 +135,8 @@ impl Appliance {
                 continue;
             };
             let argument = [device.as_bytes()];
-            let label = self.run("vfs-label", &argument).await?.unwrap_or_default();
+            let mut label = self.run("vfs-label", &argument).await?.unwrap_or_default();
+            label.truncate(LABEL_BYTES_MAX);
             let size = self.run("blockdev-getsize64", &argument).await?;
             let size = String::from_utf8(size.unwrap_or_default()).unwrap_or_default();
             self.file_systems.push(FileSystem {
@@ -235,8 +240,15 @@ impl Appliance {
         let listed = listed.map_err(|reason| unreadable(&directory.path, reason))?;
         let after = path::decode(after);
         let names = listed.split(|byte| *byte == 0);
-        let mut names: Vec<_> = names.filter(|name| **name > *after).collect();
-        names.sort_unstable();
+        // The guest decides how many names there are, so only the first ones are kept.
+        let later = names.filter(|name| **name > *after);
+        let mut names = std::collections::BTreeSet::new();
+        for name in later {
+            names.insert(name);
+            if names.len() > PAGE_ENTRIES + 1 {
+                names.pop_last();
+            }
+        }
         let mut entries = Vec::new();
         for name in names.iter().take(PAGE_ENTRIES) {
             let status = match directory.path.clone().join(name.to_vec()) {
@@ -271,6 +283,18 @@ impl Appliance {
 fn unreadable(path: &GuestPath, reason: String) -> Error {
     let path = path.to_string();
     Error::Unreadable { path, reason }
+}
+
+/// Removes the directories of daemons that died while an appliance was starting.
+fn remove_abandoned_directories() {
+    for entry in std::fs::read_dir(CACHE).into_iter().flatten().flatten() {
+        let modified = entry.metadata().and_then(|it| it.modified()).ok();
+        let age = modified.and_then(|it| it.elapsed().ok());
+        let is_ours = (entry.file_name().to_string_lossy()).starts_with(DIRECTORY_PREFIX);
+        if is_ours && age > Some(2 * START_TIMEOUT) {
+            let _ = std::fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 fn command(host: Host, directory: &Path) -> Command {

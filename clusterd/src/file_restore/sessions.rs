@@ -16,6 +16,8 @@ use super::{Error, FileSystem, Host};
 
 /// Admission control does not count the appliances' memory.
 const SESSIONS_MAX: usize = 3;
+/// One user cannot take all sessions.
+const USER_SESSIONS_MAX: usize = SESSIONS_MAX - 1;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// A session that has been idle for this long makes room for another.
 const IDLE_MIN: Duration = Duration::from_secs(60);
@@ -72,15 +74,17 @@ impl Sessions {
         if let Some(session) = sessions.iter().find(|it| it.source == source) {
             return Ok(session.clone());
         }
-        if sessions.len() >= SESSIONS_MAX {
+        let own = sessions.iter().filter(|it| it.source.user == source.user);
+        let has_full_share = own.count() >= USER_SESSIONS_MAX;
+        if has_full_share || sessions.len() >= SESSIONS_MAX {
             // A user who browses one backup after another replaces their own sessions.
             let is_spare = |it: &Arc<Session>| {
                 let is_own = it.source.user == source.user && it.started.borrow().is_some();
-                Arc::strong_count(it) == 1 && (is_own || it.idle() >= IDLE_MIN)
+                Arc::strong_count(it) == 1 && (is_own || (!has_full_share && it.idle() >= IDLE_MIN))
             };
             let spare = sessions.iter().enumerate().filter(|(_, it)| is_spare(it));
             let oldest = spare.max_by_key(|(_, it)| it.idle()).map(|(at, _)| at);
-            sessions.remove(oldest.ok_or(Error::Busy(SESSIONS_MAX))?);
+            sessions.remove(oldest.ok_or(Error::Busy)?);
         }
         let (jobs, queue) = mpsc::channel(QUEUED_MAX);
         let (report, started) = watch::channel(None);

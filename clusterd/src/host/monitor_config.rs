@@ -239,6 +239,10 @@ fn nics(
         true => &[][..],
         false => &vm.spec.nics,
     };
+    let has_vlan = |name: &str| {
+        let mut networks = state.networks.iter();
+        networks.any(|(it, network)| it.as_str() == name && network.vlan.is_some())
+    };
     nics.iter()
         .map(|nic| (nic, state.port_of(nic, node)))
         .enumerate()
@@ -252,7 +256,11 @@ fn nics(
             model: nic.model,
             mtu: nic.mtu,
             link_down: nic.link_down,
-            trunks: nic.trunks.clone(),
+            // A network that has since been given a VLAN confines its guests to it.
+            trunks: match has_vlan(&nic.bridge) {
+                true => Default::default(),
+                false => nic.trunks.clone(),
+            },
             rate_bytes_s: nic.rate_bytes_s,
             slot: nic.slot,
             mac: nic.mac.clone(),

@@ -35,9 +35,9 @@ impl Fault {
     fn of_peer(status: &tonic::Status) -> Fault {
         let code = status.metadata().get("baton-code");
         match code.and_then(|code| code.to_str().ok()) {
-            Some(
-                code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE" | "E-KEY"),
-            ) if status.code() != tonic::Code::Unavailable => {
+            Some(code @ ("E-NOTFOUND" | "E-DAMAGED" | "E-SNAPSHOT" | "E-STORAGE" | "E-KEY"))
+                if status.code() != tonic::Code::Unavailable =>
+            {
                 Fault::permanent(code, status.message())
             }
             _ => Fault::Transient(status.message().to_owned()),

@@ -61,6 +61,14 @@ fn build_disk(disk: &Path, large: &Path) -> anyhow::Result<()> {
     Ok(disk.write_all_at(&[0xff; 1024], 819_200 * 512 + 2048)?)
 }
 
+/// Lists the file systems. The appliance may start more slowly than the harness allows for a command.
+async fn open(cluster: &TestCluster, backup: &str) -> anyhow::Result<String> {
+    let command = cluster.ctl_open(&["backup", "files", backup, "--volume", "vol-a"])?;
+    let output = command.wait_with_output().await?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: starts the libguestfs appliance three times"]
 async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
@@ -88,7 +96,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     let files = |rest: &str| format!("backup files {backup} --volume vol-a {rest}");
     let extract = |rest: &str| format!("backup extract {backup} --volume vol-a {rest}");
 
-    let listed = cluster.does(files("").trim_end()).await?;
+    let listed = open(&cluster, backup).await?;
     for word in ["ext4", "ntfs", "xfs", "/dev/vg/data", "Windows"] {
         ensure!(listed.contains(word), "{listed}");
     }
@@ -134,6 +142,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     let read = extract("/etc/passwd --file-system root --to -");
     let served = cluster.wait("a quorum", async || Ok(cluster.does("vm list").await.ok()));
     served.await?;
+    open(&cluster, backup).await?;
     ensure!(cluster.does(&read).await? == "guest");
     let verify = format!("backup verify {backup} --volume vol-a");
     cluster.does(&verify).await.map(drop)

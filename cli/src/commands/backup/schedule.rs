@@ -125,6 +125,14 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         Command::List => return print(c, &list(&mut connection).await?),
         Command::Remove { name } => (name, None),
         Command::Set(args) => {
+            // An older server would ignore the field.
+            if args.verify_every.is_some()
+                && !crate::operations::has_level(&mut connection, 4).await?
+            {
+                return Err(CliError::local(
+                    "--verify-every needs format level 4; see: clusterctl cluster upgrade status",
+                ));
+            }
             let (every_s, offset_s) = args.times.interval_and_offset_s()?;
             let spec = ScheduleSpec {
                 vms: args.vm,

@@ -62,5 +62,13 @@ pub(in crate::admin) fn confine_copy(
             "the new VM has priority {max}, the highest that this token may use for its tags"
         ));
     }
+    let default = cluster_model::replicated::state::Compute::CPU_WEIGHT;
+    if who.narrowed_to().is_some()
+        && let Some(proto::admin::vm_spec::Boot::Disk(boot)) = &mut spec.boot
+        && let Some(compute) = &mut boot.compute
+        && compute.cpu_weight.take_if(|it| *it > default).is_some()
+    {
+        warnings.push(format!("the new VM has the CPU weight {default}"));
+    }
     warnings
 }

@@ -114,8 +114,7 @@ impl OperationsService {
 }
 
 pub(super) fn parse_key(text: &str) -> Result<BackupKey, Status> {
-    let malformed =
-        |error: KeyError| status(Code::InvalidArgument, "E-KEY", error.to_string());
+    let malformed = |error: KeyError| status(Code::InvalidArgument, "E-KEY", error.to_string());
     text.parse().map_err(malformed)
 }
 

@@ -253,7 +253,7 @@ impl From<Error> for Status {
             Error::NoFile { .. } | Error::NoFileSystem(_) => (Code::NotFound, "E-NOTFOUND"),
             Error::NoSession => (Code::FailedPrecondition, "E-STALE"),
             Error::Mount { .. } | Error::Unreadable { .. } => (Code::DataLoss, "E-DAMAGED"),
-            Error::Busy(_) => (Code::ResourceExhausted, "E-BUSY"),
+            Error::Busy => (Code::ResourceExhausted, "E-BUSY"),
             Error::NotInstalled | Error::Appliance(_) => (Code::FailedPrecondition, "E-QEMU"),
         };
         status(code, stable, error.to_string())

@@ -472,6 +472,13 @@ impl AdminService {
                 && state.is_unknown_file(volume.id, &file.path)
         };
         let map = disks.iter().find(is_its_map).cloned();
+        if map.is_some() && state.level < cluster_model::replicated::level::TEMPLATES {
+            let message = format!(
+                "{} is incomplete without its image, which needs format level 4; finalize the upgrade first",
+                request.path
+            );
+            return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
+        }
         let Some(disk) = disks
             .into_iter()
             .chain(recorded)

@@ -42,6 +42,7 @@ export const SETTINGS: Record<Name, Setting> = {
   admission_domain: { group: "Placement", title: "Reserve for a fault domain", hint: "The node label fault-domain defines the domains." },
   memory_reserve_mib: { group: "Placement", title: "Memory reserve", hint: "Left free on every node.", unit: "MiB" },
   cpu_overcommit: { group: "Placement", title: "vCPUs per CPU", hint: "The maximum for each logical CPU." },
+  memory_overcommit_percent: { group: "Placement", title: "Memory overcommit", hint: "100: none. Higher values need swap on the hosts.", unit: "%" },
   starts_max: { group: "Placement", title: "Concurrent starts", hint: "VMs that start at once on a node.", zero: "Unlimited" },
   heartbeat_ms: { group: "Failure detection", title: "Heartbeat interval", hint: "How often a node renews its lease.", unit: "ms" },
   freeze_ms: { group: "Failure detection", title: "Pause VMs after", hint: "Without a lease renewal. At least three heartbeats.", unit: "ms" },

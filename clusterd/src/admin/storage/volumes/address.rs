@@ -213,12 +213,43 @@ fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, 
     Ok(security)
 }
 
+/// Refuses a copy that lacks part of a backed disk's image, or that was made before a fill ended.
+fn check_fills(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
+    let maps = files.keys().filter_map(|map| {
+        let (disk, _) = cluster_model::replicated::state::split_map_path(map)?;
+        Some((disk, map))
+    });
+    let maps: std::collections::BTreeMap<_, _> = maps.collect();
+    for disk in state.vms.values().flat_map(|vm| vm.reserved_disks()) {
+        let Some(backing) = &disk.backing else {
+            if let Some(map) = maps.get(&*disk.path).filter(|_| disk.volume == volume.id) {
+                return Err(refuse(format!(
+                    "{} at {} may be older than the end of its fill; update the copy, and remove {map} from it",
+                    disk.path, volume.url
+                )));
+            }
+            continue;
+        };
+        let image = state.images.get(&backing.image);
+        if let Some(image) = image.filter(|it| it.volume == volume.id)
+            && files.get(&image.path) < Some(&backing.image_bytes)
+        {
+            return Err(refuse(format!(
+                "the image {}, which disks still read, is missing or incomplete at {}; finish the copy",
+                backing.image, volume.url
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses an unfinished copy, in which a disk is missing or short, or a snapshot's file is missing.
 pub(super) fn check_complete(
     state: &ClusterState,
     volume: &Volume,
     files: &FileSizes,
 ) -> Result<(), Status> {
+    check_fills(state, volume, files)?;
     for vm in state.vms.values() {
         let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
