@@ -182,5 +182,6 @@ def test_messages_name_no_command_but_notes_are_verbatim(admin: Rest) -> None:
 def test_a_repeated_cloud_init_password_changes_nothing(admin: Rest) -> None:
     spec = small_spec(boot={"disk": {"cloud_init": {"options": {"password": "correct horse"}}}}, disks=[DISK])
     created = admin.call("PUT", "/v1/vms/hashed", {"spec": spec})["after"]["spec"]["boot"]["disk"]["cloud_init"]
-    assert "$6$" in created["user_data"] and "horse" not in str(created)
+    assert "$6$" in created["user_data"]
+    assert "horse" not in str(created)
     assert admin.call("PUT", "/v1/vms/hashed", {"spec": spec})["operation"] is None

@@ -27,7 +27,9 @@ BODIES: dict[str, Json] = {
     "VmResize": {"size_bytes": 2 << 20},
     "VmBackupCreate": {"volume": VOLUME},
     "VmRestore": {"from": VOLUME, "name": "restored"},
+    "BackupFilesOpen": {"from": VOLUME},
     "DirectorySet": {"directory": {}},
+    "MailSet": {"mail": {}},
     "OidcSet": {"oidc": {}},
 }
 QUERIES: dict[str, Json] = {
@@ -145,7 +147,9 @@ def test_a_token_with_tags_neither_sees_nor_changes_another_vm(
     for route in routes:
         status, body = send(client, route, **foreign, node=node, volume=VOLUME)
         names_the_vm = route.path == "/v1/why" or any(f"{{{name}}}" in route.path for name in foreign)
-        if status not in (403, 404) if names_the_vm else FOREIGN_VM in body:
+        # These need a session, which `BackupFilesOpen` refuses.
+        lacks_session = route.operation["operationId"] in ("BackupFilesList", "BackupFilesRead") and "E-STALE" in body
+        if not (status in (403, 404) or lacks_session) if names_the_vm else FOREIGN_VM in body:
             reached.append(f"{route}: {status} {body}")
     assert not reached, "\n".join(reached)
     assert admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}", kind="change") == changes

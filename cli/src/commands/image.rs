@@ -166,7 +166,7 @@ async fn await_fills(
     connection: &mut Connection,
     image: &str,
 ) -> Result<(), CliError> {
-    if !operations::has_level(connection, 4).await? {
+    if c.no_wait || !operations::has_level(connection, 4).await? {
         return Ok(());
     }
     let listed = connection

@@ -73,7 +73,7 @@ const SENTENCES: &[&str] = &[
 ];
 
 /// Rewords the value of a field if it holds sentences. Names, specifications and other users' text never change.
-pub fn of_field<'t>(field: &FieldDescriptor, text: &'t str) -> Cow<'t, str> {
+pub(crate) fn of_field<'t>(field: &FieldDescriptor, text: &'t str) -> Cow<'t, str> {
     match field.name() {
         _ if !text.contains(' ') => text.into(),
         "reason" if field.parent_message().name() == "AuditView" => text.into(),

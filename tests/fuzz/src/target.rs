@@ -38,7 +38,11 @@ impl Target {
     /// If the target panics or exceeds its memory limit.
     pub fn check(&self, input: &[u8]) {
         let bound = self.memory.of(input.len());
-        let peak = peak_of(|| (self.run)(input));
+        let mut peak = peak_of(|| (self.run)(input));
+        if peak > bound {
+            // The first input that needs a static table, such as the API's descriptors, also builds it.
+            peak = peak_of(|| (self.run)(input));
+        }
         assert!(
             peak <= bound,
             "{}: an input of {} bytes made it hold {peak} bytes at once, more than {bound}",

@@ -89,8 +89,10 @@ async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
     play_over(Some(transport), Guest::Counting, &rows).await
 }
 
-/// The failpoints of resizing and hot-plugging, which their own tests arm.
-const NOT_OF_A_CUTOVER: [&str; 3] = [
+/// The failpoints of resizing, hot-plugging and filling, which their own tests arm.
+const NOT_OF_A_CUTOVER: [&str; 5] = [
+    "fill.before_step",
+    "fill.before_report",
     "agent.before_grow",
     "agent.after_new_disk",
     "agent.before_set_devices",

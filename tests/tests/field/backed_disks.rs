@@ -114,7 +114,8 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
         shown.contains("disk 0 is being filled from base"),
         "{shown}"
     );
-    cluster.refuses("-y image delete base", "VM web").await?;
+    let at_once = "-y image delete base --no-wait";
+    cluster.refuses(at_once, "VM web").await?;
 
     cluster.migrate("web", "n3").await?;
     site.counts("web").await?;

@@ -56,7 +56,7 @@ impl HotAdd {
     /// Whether QEMU would miss writes while it copies the memory of the running guest. An emulated CPU keeps writing
     /// unnoticed to every RAM block but the first, because QEMU resets its TLB at the wrong address
     /// (`cpu_physical_memory_sync_dirty_bitmap`, as of QEMU 10.0).
-    pub fn loses_writes(&self) -> bool {
+    pub(crate) fn loses_writes(&self) -> bool {
         let has_modules = self.memory_mib() > self.layout.boot_memory_mib;
         self.is_emulated && (has_modules || self.layout.numa_nodes() > 1)
     }

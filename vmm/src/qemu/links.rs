@@ -80,7 +80,7 @@ impl Links {
     }
 
     /// Follows the gate.
-    pub fn set_running(&mut self, may_run: bool) {
+    pub(crate) fn set_running(&mut self, may_run: bool) {
         self.may_run = may_run;
         for link in &self.all {
             link.set_carrier(may_run);
@@ -113,7 +113,7 @@ impl Links {
         self.all.iter().filter(|link| !link.config.link_down)
     }
 
-    pub fn any_connected(&self) -> bool {
+    pub(crate) fn any_connected(&self) -> bool {
         self.connected().next().is_some()
     }
 
@@ -124,7 +124,7 @@ impl Links {
     }
 
     /// Warns if a connected NIC runs without vhost-net.
-    pub fn vhost_warning(&self) -> Option<String> {
+    pub(crate) fn vhost_warning(&self) -> Option<String> {
         let mut links = self.connected();
         let error = links.find_map(|link| link.tap.vhost_error.as_ref())?;
         Some(format!(
@@ -135,7 +135,7 @@ impl Links {
 
 impl QemuGuest {
     /// Shows the guest the link state of the selected NICs.
-    pub async fn show_links(
+    pub(crate) async fn show_links(
         self: &Arc<Self>,
         select: impl Fn(&MachineNic) -> bool,
     ) -> Result<(), HostError> {
@@ -151,7 +151,7 @@ impl QemuGuest {
 
     /// Applies the link states and rates of `wanted`, whose taps `clusterd` has already configured. Returns whether a NIC
     /// was connected to a network.
-    pub async fn change_links(self: &Arc<Self>, wanted: &[MachineNic]) -> bool {
+    pub(crate) async fn change_links(self: &Arc<Self>, wanted: &[MachineNic]) -> bool {
         // The lease thread needs the lock of the links, so no command is sent while it is held.
         let changes = self.links().update(wanted);
         let has_connected = changes.iter().any(|(_, change)| *change != Change::Down);

@@ -51,7 +51,7 @@ impl ComputeLayout {
     }
 
     /// The options and values that describe the VM as it booted.
-    pub fn boot_options(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn boot_options(&self) -> Vec<(&'static str, String)> {
         let Topology {
             sockets,
             cores,

@@ -68,7 +68,7 @@ impl DeviceModels {
     }
 
     /// The boot index of the disk or CD drive that has this place among them.
-    pub fn boot_index(&self, place: usize) -> usize {
+    pub(crate) fn boot_index(&self, place: usize) -> usize {
         match self.network_boot {
             NetworkBoot::First => NICS_MAX + place,
             NetworkBoot::Off | NetworkBoot::Last => place,

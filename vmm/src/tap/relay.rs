@@ -89,7 +89,7 @@ impl Relay {
         self.link.is_up.store(up, Ordering::SeqCst);
     }
 
-    pub fn set_rate(&self, rate_bytes_s: Option<u64>) {
+    pub(crate) fn set_rate(&self, rate_bytes_s: Option<u64>) {
         (self.link.rate_bytes_s).store(rate_bytes_s.unwrap_or(0), Ordering::SeqCst);
     }
 }

@@ -110,7 +110,7 @@ impl DeviceEdit {
         Ok(edit)
     }
 
-    pub fn of_nic(text: &str) -> Result<DeviceEdit, ValueError> {
+    pub(crate) fn of_nic(text: &str) -> Result<DeviceEdit, ValueError> {
         let edit = DeviceEdit::parse(text, "0,network=prod")?;
         edit.apply_to_nic(&mut NicSpec::default())?;
         Ok(edit)
@@ -126,7 +126,7 @@ impl DeviceEdit {
         })
     }
 
-    pub fn apply_to_limits(&self, limits: &mut DiskLimits) -> Result<(), ValueError> {
+    pub(crate) fn apply_to_limits(&self, limits: &mut DiskLimits) -> Result<(), ValueError> {
         for option in &self.options {
             match option.split_once('=') {
                 None if option == "off" || option == "none" => *limits = DiskLimits::default(),
@@ -141,7 +141,7 @@ impl DeviceEdit {
         Ok(())
     }
 
-    pub fn apply_to_nic(&self, nic: &mut NicSpec) -> Result<(), ValueError> {
+    pub(crate) fn apply_to_nic(&self, nic: &mut NicSpec) -> Result<(), ValueError> {
         (self.options.iter()).try_for_each(|option| set_nic_option(nic, option))
     }
 }
