@@ -279,6 +279,20 @@ const SUITES: &[Suite] = &[
         figures: " run: ",
     },
     Suite {
+        name: "daily-work",
+        description: "linked disks in the trash, snapshot schedules, alerts by mail, and usage history across restarts",
+        tasks: &[
+            "test --all --run-ignored all -E binary_id(tests::field)&test(/^(backed_disks|templates|mail|usage_history)::/)",
+        ],
+        figures: " run: ",
+    },
+    Suite {
+        name: "linux-guest",
+        description: "live migrations of Linux in the built-in VMM; needs KVM",
+        tasks: &["test --all --run-ignored all -E test(/^linux_guest::/)"],
+        figures: " run: ",
+    },
+    Suite {
         name: "file-restore",
         description: "single files from backups of ext4, NTFS and XFS on LVM",
         tasks: &["test --all --run-ignored all -E test(/^backup_files::/)"],

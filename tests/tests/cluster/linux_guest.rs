@@ -13,6 +13,7 @@ use tests::linux::{LinuxGuest, PROMPT, Status, Terminal};
 const EMULATION_ALLOWANCE_US: u64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: boots Linux and needs the whole machine"]
 async fn linux_guest_survives_live_migrations() -> anyhow::Result<()> {
     let test = "linux_guest_survives_live_migrations";
     if !tests::all_or_skip(test) || !tests::kvm_or_skip(test) {
