@@ -75,7 +75,7 @@ pub(crate) fn configure(nic: &MachineNic) -> Result<(), PortError> {
     set_rate(nic, mtu)
 }
 
-/// Attaches the tap anew. The checks come first, so that a refused change leaves the guest connected.
+/// Reattaches the tap. The checks come first, so that a refused change leaves the guest connected.
 fn move_port(nic: &MachineNic, mtu: u16) -> Result<(), PortError> {
     if let Some(needed) = nic.mtu.filter(|needed| *needed > mtu) {
         return Err(PortError::Mtu {
