@@ -63,7 +63,10 @@ pub async fn run(log: Log, leader: Leader, clock: Clock) {
         }
         let (leader, own_clock) = (leader.clone(), clock.clone());
         let pass = proposer.pass((&log, led, &clock), move |planners, state, steady_ms| {
-            let mut observed = leader.observed(state, &own_clock, Scheduler::has_placements(state));
+            // The alert `memory-pressure` depends on the memory that each VM uses.
+            let with_vms =
+                Scheduler::has_placements(state) || state.settings.memory_overcommit_percent > 100;
+            let mut observed = leader.observed(state, &own_clock, with_vms);
             planners.note_certificates(state, &mut observed, steady_ms);
             planners.note_progress(state, &leader, &own_clock, steady_ms);
             planners.look(state, &observed, steady_ms)

@@ -150,6 +150,8 @@ async fn vm_with_every_slot_used_migrates_resumes_and_fails_over() -> anyhow::Re
     cluster
         .refuses("vm set pc --memory 7GiB", "48 memory slots")
         .await?;
+    // Without KVM, the guest is paused for the whole copy.
+    cluster.does("vm set pc --downtime-max-ms 30000").await?;
     for (to, transport) in [("n2", "tcp"), ("n3", "compression"), ("n1", "multichannel")] {
         cluster
             .does(&format!("vm migrate pc --to {to} --transport {transport}"))
