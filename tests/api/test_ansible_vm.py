@@ -59,6 +59,15 @@ def test_generated_values_do_not_count_as_changes(ansible: Ansible) -> None:
     assert outcomes(ansible.play(task, task)) == ["changed", "ok"]
 
 
+def test_a_renamed_template_changes_nothing(ansible: Ansible) -> None:
+    def task(**disk: Any) -> Json:
+        disks = [{"volume": VOLUME, "size_bytes": "1MiB", **disk}]
+        return vm("kept", spec=small_spec(memory_mib=128, boot={"disk": {"firmware": "bios"}}, disks=disks))
+
+    assert outcomes(ansible.play(task(), task(image="renamed"))) == ["changed", "ok"]
+    assert "the image of disks[0] is ignored" in " ".join(ansible.warnings.split())
+
+
 def test_check_mode_predicts_and_changes_nothing(ansible: Ansible, admin: Rest) -> None:
     admin.create_vm("checked")
     before = admin.get("/v1/vms"), admin.get("/v1/audit", kind="change")

@@ -60,6 +60,13 @@ def test_only_one_of_concurrent_updates_succeeds(cluster: Cluster, admin: Rest) 
         assert sorted(pool.map(update, range(6))) == [200] + [412] * 5
 
 
+def test_the_etag_serves_as_defined(admin: Rest) -> None:
+    spec = admin.create_vm("tagged")["spec"]
+    defined = int(etag(admin, "/v1/vms/tagged")["If-Match"].strip('"'))
+    admin.call("PATCH", "/v1/vms/tagged", {"spec": {**spec, "priority": 1}, "defined": defined})
+    assert admin.get("/v1/vms/tagged")["priority"] == 1
+
+
 def test_a_conditional_delete_spares_a_changed_vm_and_a_namesake(admin: Rest) -> None:
     path = "/v1/vms/namesake"
     admin.create_vm("namesake")
@@ -109,10 +116,11 @@ def test_the_image_and_cloud_init_options_read_back(admin: Rest) -> None:
     assert vm["cloud_init"]["options"].items() >= options.items()
     for unchanged in (spec, vm["spec"]):
         assert admin.call("PUT", path, {"spec": unchanged})["operation"] is None
-    for disks in ([disk(image="other"), disk()], [disk(image="base"), disk(image="base")]):
-        refused = admin.request("PUT", path, json={"spec": {**spec, "disks": disks}})
-        assert error_of(refused) == (400, "E-SPEC")
-        assert "cannot be refilled" in refused.text
+    for at, disks in enumerate(([disk(image="other"), disk()], [disk(image="base"), disk(image="base")])):
+        reply = admin.request("PUT", path, json={"spec": {**spec, "disks": disks}})
+        assert (reply.status_code, reply.json()["operation"]) == (200, None)
+        assert f"the image of disks[{at}] is ignored" in reply.headers["Baton-Warning"]
+    assert [it["image"] for it in admin.get(path)["disks"]] == ["base", ""]
 
 
 def test_disks_keep_their_names_and_files(admin: Rest) -> None:

@@ -30,7 +30,8 @@ impl AdminService {
         let name = name(&written.name)?;
         let command = match (!request.remove).then_some(network) {
             Some(network) if request.create_only => {
-                cluster_model::ConditionalCommand::AddNetwork { name, network }.into()
+                let command = cluster_model::ConditionalCommand::AddNetwork { name, network };
+                self.creation(&change, command)?
             }
             network => Command::SetNetwork { name, network },
         };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cluster_model::scheduling::admission;
 use cluster_model::{
-    AdmissionPolicy, ClusterState, Command, Envelope, LogIndex, Node, Observed, Outcome, Reply,
-    RequestId, Volume, trust,
+    AdmissionPolicy, ClusterState, Command, ConditionalCommand, Envelope, LogIndex, Node, Observed,
+    Outcome, Reply, RequestId, Volume, trust,
 };
 use futures::Stream;
 use proto::admin::admin_server::{Admin, AdminServer};
@@ -151,6 +151,24 @@ impl AdminService {
             .map(Reply::into_result)
             .transpose()
             .map_err(|rejection| rejected(&state, &rejection))
+    }
+
+    /// Returns the command to propose for a creation that must not replace anything. Below the level of conditional
+    /// commands, this node checks the precondition, so two concurrent creations may both succeed.
+    pub(super) fn creation(
+        &self,
+        change: &ChangeRequest<'_>,
+        command: ConditionalCommand,
+    ) -> Result<Command, Status> {
+        let (state, conditional) = (self.state(), Command::from(command.clone()));
+        if state.level >= conditional.level() {
+            return Ok(conditional);
+        }
+        if self.answered(change)?.is_none() {
+            let checked = state.check_precondition(&command);
+            checked.map_err(|rejection| rejected(&state, &rejection))?;
+        }
+        Ok(command.unconditional())
     }
 
     /// Proposes a command under the id that the client chose.

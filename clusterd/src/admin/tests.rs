@@ -545,6 +545,62 @@ async fn nics_are_checked_before_addresses_are_replaced() {
     }
 }
 
+#[tokio::test]
+async fn a_creation_replaces_nothing_below_level_4() {
+    let mut state = cluster();
+    state.level = 3;
+    let service = api(state, Ok(Observed::default()));
+    let create = |request_id: &str| {
+        let request = proto::admin::NetworkSetRequest {
+            change: Some(Change {
+                request_id: request_id.into(),
+                ..Change::default()
+            }),
+            network: Some(proto::admin::Network {
+                name: "lan".into(),
+                bridge: "br0".into(),
+                ..Default::default()
+            }),
+            remove: false,
+            create_only: true,
+        };
+        Admin::network_set(&service, local(request))
+    };
+    create("first").await.unwrap();
+    create("first").await.expect("a retry succeeds");
+    let refused = create("second").await.unwrap_err();
+    assert_eq!(code(&refused).1, "E-EXISTS");
+}
+
+#[test]
+fn a_vm_named_after_a_uuid_does_not_get_its_requests() {
+    const UUID: &str = "abcdef01-2345-4678-89ab-cdef01234567";
+    let mut state = cluster();
+    state.level = 3;
+    let base = state.vm_named(&name("web-1")).unwrap().spec.clone();
+    for (vm, uuid) in [("db", UUID.parse().ok()), (UUID, None)] {
+        let envelope = Envelope {
+            request: RequestId(vm.into()),
+            actor: "test".into(),
+            at_ms: 100,
+            asked: None,
+            command: Command::CreateVm {
+                name: name(vm),
+                spec: VmSpec {
+                    uuid,
+                    ..base.clone()
+                },
+                disks: Vec::new(),
+                desired: Desired::Stopped,
+            },
+        };
+        let reply = state.apply(LogIndex(state.applied.0 + 1), &envelope);
+        reply.into_result().expect("created");
+    }
+    let found = super::views::vm_named(&state, UUID).unwrap();
+    assert_eq!(found.name.as_str(), "db");
+}
+
 #[test]
 fn only_an_admin_without_tags_names_host_files() {
     let state = cluster();

@@ -44,7 +44,9 @@ class Ansible:
     def __init__(self, cluster: Cluster, home: Path, directory: Path) -> None:
         self.directory = directory
         self.output = ""
-        """What the last `play` printed."""
+        """The standard output of the last `play`."""
+        self.warnings = ""
+        """The standard error of the last `play`."""
         self.environment = {
             **_isolated(home),
             "BATON_URLS": ",".join(node.url for node in cluster.nodes),
@@ -68,7 +70,8 @@ class Ansible:
         content = "{{ [" + ", ".join(f"r{number}" for number in range(len(tasks))) + "] | to_json }}"
         save = {"ansible.builtin.copy": {"content": content, "dest": str(results)}, "check_mode": False, "diff": False}
         playbook = self.write("play.yml", [{"hosts": "localhost", "gather_facts": False, "tasks": [*steps, save]}])
-        self.output = self.run("ansible-playbook", "-i", "localhost,", "-c", "local", *flags, playbook).stdout
+        ended = self.run("ansible-playbook", "-i", "localhost,", "-c", "local", *flags, playbook)
+        self.output, self.warnings = ended.stdout, ended.stderr
         saved: list[Json] = json.loads(results.read_text())
         return saved
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_model::replicated::state::split_map_path;
 use proto::admin::{FileState, VolumeFile};
 
 /// The size of every NVRAM file. A data disk may have it too, so callers show their guess before acting on it.
@@ -65,7 +66,7 @@ pub fn group(mut files: Vec<VolumeFile>) -> BTreeMap<String, FormerVm> {
     files.retain(|file| {
         matches!(file.state(), FileState::Unknown | FileState::Kept)
             && !file.path.ends_with(".snap")
-            && !file.path.ends_with(".fill")
+            && split_map_path(&file.path).is_none()
     });
     files.sort_by_cached_key(|file| origin(&file.path));
     let mut vms: BTreeMap<String, FormerVm> = BTreeMap::new();

@@ -7,7 +7,8 @@ use crate::replicated::state::ClusterState;
 use crate::text::text;
 
 impl ClusterState {
-    pub(super) fn check_precondition(&self, command: &ConditionalCommand) -> Result<(), Rejection> {
+    /// Rejects a command whose precondition does not hold in this state.
+    pub fn check_precondition(&self, command: &ConditionalCommand) -> Result<(), Rejection> {
         match command {
             ConditionalCommand::DeleteVm { vm, expects, .. } => {
                 let known = self.vm(*vm)?;

@@ -41,7 +41,7 @@ impl From<ConditionalCommand> for Command {
 
 impl ConditionalCommand {
     /// Returns the command without its precondition, which decides its access rules, audit record and effect.
-    pub(crate) fn unconditional(&self) -> Command {
+    pub fn unconditional(&self) -> Command {
         match self.clone() {
             ConditionalCommand::DeleteVm {
                 vm, purge: true, ..

@@ -37,7 +37,8 @@ impl AdminService {
         };
         let command = match (name.clone(), rule.clone()) {
             (name, Some(rule)) if request.create_only => {
-                cluster_model::ConditionalCommand::AddRule { name, rule }.into()
+                let command = cluster_model::ConditionalCommand::AddRule { name, rule };
+                self.creation(&change, command)?
             }
             (name, rule) => Command::SetRule { name, rule },
         };

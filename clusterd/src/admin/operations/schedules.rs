@@ -118,7 +118,8 @@ impl OperationsService {
                 spec: Some(spec),
             } if request.create_only => {
                 let command = cluster_model::ConditionalCommand::AddSchedule { name, spec };
-                self.admin.propose(&change, command.into()).await?
+                let command = self.admin.creation(&change, command)?;
+                self.admin.propose(&change, command).await?
             }
             command => self.propose(&change, command).await?,
         };

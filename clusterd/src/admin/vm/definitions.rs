@@ -48,7 +48,9 @@ impl AdminService {
                 "--accept-disks cannot be combined with other changes",
             ));
         }
-        let expects = match request.spec.is_some() && request.if_defined.is_none() {
+        // A client may have copied `defined` from the ETag, which was the same number in earlier releases.
+        let is_current = request.if_defined.is_some() || request.defined == super::revision::of(vm);
+        let expects = match request.spec.is_some() && !is_current {
             true => LogIndex(request.defined),
             false => vm.defined,
         };
@@ -119,7 +121,9 @@ impl AdminService {
         for disk in &mut disks {
             self.measure(disk)?;
         }
-        super::disk_origins::check(state, vm, &disks)?;
+        if let Some(warning) = super::disk_origins::warning(state, vm, &disks) {
+            principal.warning.get_or_init(|| warning);
+        }
         let new = state.new_disks(vm.id, &disks);
         printable::check(&spec, &new, Some(&before.spec))?;
         self.check_spec(principal, (&spec, &new), Some(&before.spec))?;

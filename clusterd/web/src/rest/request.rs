@@ -28,6 +28,8 @@ pub struct Parsed {
     pub timeout: Duration,
     /// The error code that means that the request's `If-Match` or `If-None-Match` does not hold.
     pub failed_precondition: Option<&'static str>,
+    /// A warning about the request, for a reply that has none of its own.
+    pub warning: Option<&'static str>,
 }
 
 /// Parses a request. `path` has the values of the path parameters.
@@ -43,6 +45,7 @@ pub fn parse(
         mask: Mask::default(),
         timeout: Duration::from_secs(WAIT_S.into()),
         failed_precondition: None,
+        warning: None,
     };
     if let Some(body) = body {
         let hidden = match endpoint.body.is_empty() {
@@ -176,23 +179,9 @@ impl Parsed {
             self.failed_precondition = Some("E-STALE");
         }
         if endpoint.route.method == Method::PUT
-            && let Some(tag) = text(header::IF_NONE_MATCH.as_str())?
+            && let Some(tag) = headers.get(header::IF_NONE_MATCH)
         {
-            if tag != "*" || self.failed_precondition.is_some() {
-                let message = "If-None-Match: expected `*`, and no If-Match";
-                return Err(ApiError::invalid(message));
-            }
-            match endpoint.create_only() {
-                Some(field) => self.message.set_field(&field, Value::Bool(true)),
-                // These never replace anything.
-                None if matches!(endpoint.call, Call::ImagePut | Call::VmSnapshot) => {}
-                None => {
-                    return Err(ApiError::invalid(
-                        "this route does not support If-None-Match",
-                    ));
-                }
-            }
-            self.failed_precondition = Some("E-EXISTS");
+            self.read_if_none_match(endpoint, tag.as_bytes());
         }
         if endpoint.call == Call::Events
             && let Some(id) = text("last-event-id")?
@@ -207,6 +196,22 @@ impl Parsed {
             message.set_field_by_name("after_sequence", Value::U32(sequence));
         }
         Ok(())
+    }
+
+    /// Never refuses the header, because clients of earlier releases may send it on any route.
+    fn read_if_none_match(&mut self, endpoint: &Endpoint, tag: &[u8]) {
+        let field = endpoint.create_only();
+        let never_replaces = matches!(endpoint.call, Call::ImagePut | Call::VmSnapshot);
+        let is_supported = field.is_some() || never_replaces;
+        let has_if_match = self.failed_precondition.is_some();
+        if !is_supported || has_if_match || !matches!(tag.trim_ascii(), b"*" | b"\"*\"") {
+            self.warning = Some("If-None-Match is not supported for this request, and was ignored");
+            return;
+        }
+        if let Some(field) = field {
+            self.message.set_field(&field, Value::Bool(true));
+        }
+        self.failed_precondition = Some("E-EXISTS");
     }
 }
 

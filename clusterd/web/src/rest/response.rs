@@ -61,6 +61,7 @@ pub async fn json(
     if let Some(warning) = metadata
         .get(proto::WARNING_KEY)
         .and_then(|it| it.to_str().ok())
+        .or(parsed.warning)
     {
         add(
             header::HeaderName::from_static(proto::WARNING_KEY),

@@ -214,6 +214,28 @@ fn paths_queries_and_headers_fill_the_request() {
 }
 
 #[test]
+fn if_none_match_is_honored_or_ignored_but_never_refused() {
+    for (id, tag, has_if_match, expected) in [
+        ("VmApply", "*", false, (Some("E-EXISTS"), false)),
+        ("VmApply", "*", true, (Some("E-STALE"), true)),
+        ("VmApply", "W/\"41\"", false, (None, true)),
+        ("QuotaSet", "*", false, (None, true)),
+        ("VmGet", "\"41\"", false, (None, false)),
+        ("VmGet", "*", false, (None, false)),
+    ] {
+        let mut request = Request::builder().header("if-none-match", tag);
+        if has_if_match {
+            request = request.header("if-match", "\"41\"");
+        }
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        let body = endpoint(id).route.has_json_body().then(|| json!({}));
+        let parsed = request::parse(endpoint(id), &parts, &["db".into()], body.as_ref()).unwrap();
+        let outcome = (parsed.failed_precondition, parsed.warning.is_some());
+        assert_eq!(outcome, expected, "{id} {tag}");
+    }
+}
+
+#[test]
 fn an_error_names_the_field_and_what_it_expects() {
     for (uri, body, expected) in [
         ("/", json!([]), "the body: expected an object"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from http.client import HTTPException
@@ -45,12 +45,15 @@ class Connection:
 
 
 class Client:
-    def __init__(self, connection: Connection, reason: str | None = None) -> None:
+    def __init__(
+        self, connection: Connection, reason: str | None = None, warn: Callable[[str], None] | None = None
+    ) -> None:
         self._urls = [url.strip().rstrip("/") for url in connection.urls]
         if not self._urls or not all(url.startswith("https://") for url in self._urls):
             raise BatonError("`urls` needs at least one URL, and each must start with https://")
         self._connection = connection
         self._reason = reason
+        self._warn = warn
 
     def get(self, path: str, **query: Any) -> Json:
         return self._request("GET", path, query, None, {})
@@ -113,6 +116,9 @@ class Client:
             use_netrc=False,
         ) as response:
             text = response.read()
+            warning = response.headers.get("Baton-Warning")
+        if warning and self._warn:
+            self._warn(warning)
         try:
             reply: Json = json.loads(text)
         except ValueError:

@@ -33,7 +33,7 @@ class Task:
         self.warn: Callable[[str], None] = module.warn
         self.result = result
         connection = Connection(**{field.name: self.options[field.name] for field in fields(Connection)})
-        self.client = Client(connection, self.options["reason"])
+        self.client = Client(connection, self.options["reason"], self.warn)
         self._deadline = time.monotonic() + self.options["wait_timeout"]
 
     def poll(self, path: str, pending: Callable[[Json], str | None]) -> Json:
