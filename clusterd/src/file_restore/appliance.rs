@@ -1,5 +1,6 @@
 //! Starts the disposable VM, and lists and reads files in it. One file system is mounted at a time.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 use std::sync::Arc;
@@ -135,14 +136,13 @@ impl Appliance {
                 continue;
             };
             let argument = [device.as_bytes()];
-            let mut label = self.run("vfs-label", &argument).await?.unwrap_or_default();
-            label.truncate(LABEL_BYTES_MAX);
+            let label = self.run("vfs-label", &argument).await?.unwrap_or_default();
             let size = self.run("blockdev-getsize64", &argument).await?;
             let size = String::from_utf8(size.unwrap_or_default()).unwrap_or_default();
             self.file_systems.push(FileSystem {
                 device: path::encode(device.as_bytes()),
                 format: path::encode(format.as_bytes()),
-                label: path::encode(label.trim_ascii_end()),
+                label: parse_label(&label),
                 size_bytes: size.trim().parse().unwrap_or_default(),
             });
         }
@@ -238,17 +238,7 @@ impl Appliance {
         self.mount(&directory.device).await?;
         let listed = self.run("ls0", &[&directory.path.bytes(), b"-"]).await?;
         let listed = listed.map_err(|reason| unreadable(&directory.path, reason))?;
-        let after = path::decode(after);
-        let names = listed.split(|byte| *byte == 0);
-        // The guest decides how many names there are, so only the first ones are kept.
-        let later = names.filter(|name| **name > *after);
-        let mut names = std::collections::BTreeSet::new();
-        for name in later {
-            names.insert(name);
-            if names.len() > PAGE_ENTRIES + 1 {
-                names.pop_last();
-            }
-        }
+        let names = first_names(&listed, &path::decode(after));
         let mut entries = Vec::new();
         for name in names.iter().take(PAGE_ENTRIES) {
             let status = match directory.path.clone().join(name.to_vec()) {
@@ -332,6 +322,24 @@ async fn serve(listener: UnixListener, disk: DiskReader) {
     }
 }
 
+/// Parses the output of `vfs-label`, whose length the guest decides.
+fn parse_label(output: &[u8]) -> String {
+    path::encode(output[..output.len().min(LABEL_BYTES_MAX)].trim_ascii_end())
+}
+
+/// Returns a page of the names in the output of `ls0`, and one more if there is another page. The guest decides how
+/// many names there are, so no others are kept.
+fn first_names<'o>(output: &'o [u8], after: &[u8]) -> BTreeSet<&'o [u8]> {
+    let mut names = BTreeSet::new();
+    for name in output.split(|byte| *byte == 0).filter(|it| *it > after) {
+        names.insert(name);
+        if names.len() > PAGE_ENTRIES + 1 {
+            names.pop_last();
+        }
+    }
+    names
+}
+
 /// Parses the `name: number` lines of `statns`.
 fn parse_status(output: &[u8]) -> Entry {
     let output = String::from_utf8_lossy(output);
@@ -353,5 +361,28 @@ fn parse_status(output: &[u8]) -> Entry {
         // RFC 3339 ends with the year 9999.
         modified_at_ms: (field("st_mtime_sec").filter(|seconds| *seconds < 253_402_300_800))
             .map_or(0, |seconds| seconds * 1_000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_is_bounded() {
+        assert_eq!(parse_label(b"root\n"), "root");
+        assert_eq!(parse_label(&[b'x'; 5_000]), "x".repeat(LABEL_BYTES_MAX));
+    }
+
+    #[test]
+    fn a_large_directory_yields_one_page_of_names() {
+        let names: Vec<String> = (0..2_000).rev().map(|it| format!("{it:04}")).collect();
+        let output = names.join("\0") + "\0";
+        let page = first_names(output.as_bytes(), b"0009");
+        let expected: Vec<String> = (10..=10 + PAGE_ENTRIES)
+            .map(|it| format!("{it:04}"))
+            .collect();
+        assert!(page.into_iter().eq(expected.iter().map(String::as_bytes)));
+        assert_eq!(first_names(output.as_bytes(), b"1997").len(), 2);
     }
 }

@@ -74,17 +74,15 @@ impl Sessions {
         if let Some(session) = sessions.iter().find(|it| it.source == source) {
             return Ok(session.clone());
         }
-        let own = sessions.iter().filter(|it| it.source.user == source.user);
-        let has_full_share = own.count() >= USER_SESSIONS_MAX;
-        if has_full_share || sessions.len() >= SESSIONS_MAX {
-            // A user who browses one backup after another replaces their own sessions.
-            let is_spare = |it: &Arc<Session>| {
-                let is_own = it.source.user == source.user && it.started.borrow().is_some();
-                Arc::strong_count(it) == 1 && (is_own || (!has_full_share && it.idle() >= IDLE_MIN))
-            };
-            let spare = sessions.iter().enumerate().filter(|(_, it)| is_spare(it));
-            let oldest = spare.max_by_key(|(_, it)| it.idle()).map(|(at, _)| at);
-            sessions.remove(oldest.ok_or(Error::Busy)?);
+        let usage = sessions.iter().map(|it| Usage {
+            is_own: it.source.user == source.user,
+            has_started: it.started.borrow().is_some(),
+            is_in_use: Arc::strong_count(it) > 1,
+            idle: it.idle(),
+        });
+        let usage: Vec<Usage> = usage.collect();
+        if let Some(at) = replaced(&usage)? {
+            sessions.remove(at);
         }
         let (jobs, queue) = mpsc::channel(QUEUED_MAX);
         let (report, started) = watch::channel(None);
@@ -107,6 +105,32 @@ impl Sessions {
             self.0.locked().retain(|it| it.id != session.id);
         }
     }
+}
+
+/// The facts about an open session that decide whether it makes room for a new one.
+#[derive(Clone, Copy)]
+struct Usage {
+    /// Whether the session belongs to the user who opens the new one.
+    is_own: bool,
+    has_started: bool,
+    is_in_use: bool,
+    idle: Duration,
+}
+
+/// Returns the position of the session that a new one replaces, or `None` if there is room.
+fn replaced(sessions: &[Usage]) -> Result<Option<usize>, Error> {
+    let has_full_share = sessions.iter().filter(|it| it.is_own).count() >= USER_SESSIONS_MAX;
+    if !has_full_share && sessions.len() < SESSIONS_MAX {
+        return Ok(None);
+    }
+    // A user who browses one backup after another replaces their own sessions.
+    let is_spare = |it: &Usage| {
+        let is_abandoned = !has_full_share && it.idle >= IDLE_MIN;
+        !it.is_in_use && ((it.is_own && it.has_started) || is_abandoned)
+    };
+    let spare = sessions.iter().enumerate().filter(|(_, it)| is_spare(it));
+    let oldest = spare.max_by_key(|(_, it)| it.idle).ok_or(Error::Busy)?;
+    Ok(Some(oldest.0))
 }
 
 impl Session {
@@ -185,5 +209,32 @@ async fn expire(sessions: Sessions, session: Weak<Session>) {
         };
         drop(current);
         tokio::time::sleep(left).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_cannot_take_all_sessions() {
+        let session = |is_own, is_in_use, idle_s| Usage {
+            is_own,
+            has_started: true,
+            is_in_use,
+            idle: Duration::from_secs(idle_s),
+        };
+        let (busy, finished) = (session(true, true, 0), session(true, false, 1));
+        let (recent, abandoned) = (session(false, false, 1), session(false, false, 300));
+        for (sessions, expected) in [
+            (vec![busy, recent], Some(None)),
+            (vec![busy, busy], None),
+            (vec![busy, finished], Some(Some(1))),
+            (vec![busy, busy, abandoned], None),
+            (vec![busy, recent, abandoned], Some(Some(2))),
+            (vec![busy, recent, recent], None),
+        ] {
+            assert_eq!(replaced(&sessions).ok(), expected);
+        }
     }
 }

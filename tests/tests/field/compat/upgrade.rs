@@ -61,6 +61,12 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     let new_hardware = ["vm", "set", PC, "--hardware-revision", &newest];
     let refused = cluster.ctl_at("n2", &new_hardware).await?;
     ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
+    // The old node would accept this schedule, and never verify anything.
+    let verified =
+        "backup schedule set daily --vm pc --to-volume vol-a --keep-last 1 --verify-every 7d";
+    let verified: Vec<&str> = verified.split(' ').collect();
+    let refused = cluster.ctl_at("n1", &verified).await?;
+    ensure!(refused.refuses_with(&["format level 4"]), "{refused:?}");
     migrate(&cluster, "n2", &new).await?;
     // The old version reads everything that the new one wrote, and adopts its monitors.
     install(&mut cluster, "n2", &old).await?;

@@ -105,6 +105,21 @@ fn a_replacement_never_deletes_a_file_that_it_needs() {
 }
 
 #[test]
+fn a_tainted_vm_never_deletes_a_file_that_it_needs() {
+    // Terraform plans a tainted VM without its prior state.
+    let create = |on_destroy: Value| {
+        let disk = json!({"slot": 0, "volume": "a", "file": "data"});
+        let config = json!({"name": "db", "on_destroy": on_destroy, "disk": [disk]});
+        resources::plan(&Vm, &Value::Null, &schema::vm().conform(&config))
+    };
+    for on_destroy in [Value::Null, json!("trash"), json!("purge")] {
+        let error = create(on_destroy).err().unwrap();
+        assert!(error.to_string().contains("on_destroy"), "{error}");
+    }
+    assert!(create(json!("keep")).is_ok());
+}
+
+#[test]
 fn a_nic_keeps_its_address_when_others_come_and_go() {
     let macs = |nics: Value| plan(|config| config["nic"] = nics).unwrap().state["nic"].clone();
     assert_eq!(column(&macs(json!([{"network": "dmz"}])), "mac"), ["m2"]);
