@@ -13,7 +13,7 @@ use proto::admin::{
 };
 
 pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
-use self::import::{Source, list};
+use self::import::{Source, list, parse_kind};
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::upload::{self, Checksum, ImageFormat};
@@ -67,7 +67,7 @@ Examples:
         name: Option<String>,
         /// The image type: disk, iso or firmware. Default: iso for FILE.iso, firmware for FILE.fd,
         /// otherwise disk.
-        #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("expected disk, iso or firmware"))]
+        #[arg(long, value_parser = parse_kind)]
         kind: Option<ImageKind>,
         /// The image's format: raw, qcow2, vmdk, vhdx, vhd, vdi, qed or parallels. Default: identified from the contents.
         /// Specify raw for a raw disk that an untrusted guest has written.
@@ -104,7 +104,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             checksum,
         } => {
             let source = Source::of(&file)?;
-            let name = name.unwrap_or_else(|| upload::name_of(&source.file_name()));
+            let name = name.unwrap_or_else(|| source.name());
             let kind = kind.unwrap_or_else(|| source.kind());
             let expected = Expected {
                 kind,

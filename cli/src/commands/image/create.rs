@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use proto::admin::{ImageCreateRequest, ImageDownloadRequest, ImageKind, OperationView};
 
-use super::import::{Source, list, volume_or_default};
+use super::import::{Source, list, parse_kind, volume_or_default};
 use crate::client::{CliError, Connection};
-use crate::{Context, operations, upload};
+use crate::{Context, operations};
 
 /// `image create`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ pub(crate) struct DownloadArgs {
     #[arg(long)]
     name: Option<String>,
     /// The image type: disk, iso or firmware. Default: iso for FILE.iso, firmware for FILE.fd, otherwise disk.
-    #[arg(long, value_parser = |word: &str| ImageKind::of_word(word).ok_or("expected disk, iso or firmware"))]
+    #[arg(long, value_parser = parse_kind)]
     kind: Option<ImageKind>,
     /// Refuse the file unless it has this checksum: sha256:HEX, sha512:HEX or only the digits.
     #[arg(long)]
@@ -75,7 +75,7 @@ pub(super) async fn download(c: &Context, args: DownloadArgs) -> Result<ExitCode
             "expected an HTTP or HTTPS URL; to upload a local file: clusterctl image import",
         ));
     }
-    let name = (args.name).unwrap_or_else(|| upload::name_of(&source.file_name()));
+    let name = args.name.unwrap_or_else(|| source.name());
     let mut connection = c.connect().await?;
     let request = ImageDownloadRequest {
         change: c.change(),

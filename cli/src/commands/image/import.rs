@@ -76,6 +76,11 @@ pub(crate) fn parse_format(name: &str) -> Result<ImageFormat, &'static str> {
         .ok_or("expected raw, qcow2, vmdk, vhdx, vhd, vdi, qed or parallels")
 }
 
+/// Parses `--kind`.
+pub(super) fn parse_kind(word: &str) -> Result<ImageKind, &'static str> {
+    ImageKind::of_word(word).ok_or("expected disk, iso or firmware")
+}
+
 impl Source {
     pub(super) fn of(argument: &Path) -> Result<Source, CliError> {
         let url = ImageUrl::parse(&argument.to_string_lossy())?;
@@ -87,6 +92,11 @@ impl Source {
             Source::File(path) => path.clone(),
             Source::Url(url) => url.file_name(),
         }
+    }
+
+    /// The image name that the file name suggests.
+    pub(super) fn name(&self) -> String {
+        upload::name_of(&self.file_name())
     }
 
     /// The kind of image that the file name suggests.
@@ -256,7 +266,7 @@ pub(crate) async fn find_or_import(
     let source = Source::of(Path::new(text))?;
     // Another version of a file with the same name is another image.
     let name_for = |identity: &Identity| {
-        let stem = upload::name_of(&source.file_name());
+        let stem = source.name();
         format!("{stem:.40}-{:08x}", identity.mark(expected) as u32)
     };
     match &source {
@@ -313,10 +323,7 @@ mod tests {
             ),
         ] {
             let source = Source::of(Path::new(argument)).unwrap();
-            assert_eq!(
-                (&*upload::name_of(&source.file_name()), source.kind()),
-                (name, kind)
-            );
+            assert_eq!((&*source.name(), source.kind()), (name, kind));
         }
     }
 }
