@@ -23,6 +23,7 @@ mod settings;
 pub(crate) mod source_vm;
 #[cfg(test)]
 mod tests;
+mod tuning;
 mod vmx;
 mod xml;
 

@@ -1,18 +1,26 @@
 //! Builds the specification of an imported VM, and has the cluster validate it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_model::replicated::state::{self as model, NetworkBoot};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    DiskBoot, DiskSpec, Firmware, NetworkListRequest, NicSpec, VmApplyRequest, VmSpec, VmView,
+    Compute, DiskBoot, DiskLimits, DiskSpec, Firmware, NetworkListRequest, NicSpec,
+    NodeListRequest, VmApplyRequest, VmSpec, VmView,
 };
 use tonic::Code;
 
 use super::disk_files::rounded;
 use super::source_vm::{Disk, Nic, SourceVm};
+use super::tuning::Tuning;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{devices, find, list};
 use crate::compat::import::drop_level_3_settings;
 use crate::operations;
+
+/// The format level that introduced every [`Tuning`].
+const TUNING_LEVEL: u32 = 4;
 
 /// The names of the cluster's networks; none if the cluster is too old to have any, or the caller may not list them.
 pub(super) async fn networks(connection: &mut Connection) -> Result<Vec<String>, CliError> {
@@ -39,7 +47,7 @@ pub(super) async fn validate(
     c: &Context,
     connection: &mut Connection,
     vm: &mut SourceVm,
-    (volume, start): (&str, bool),
+    target: (&str, bool),
 ) -> Result<(), CliError> {
     if find(connection, &vm.name).await.is_ok() {
         return Err(CliError::Local(format!(
@@ -66,6 +74,79 @@ pub(super) async fn validate(
             vm.uuid = None;
         }
     }
+    let mut refused = unavailable_tunings(connection, vm).await?;
+    let mut verdict = dry_run(c, connection, &vm.without(refused.keys().copied()), target).await;
+    let all = vm.tunings();
+    if verdict.is_err() && refused.len() < all.len() {
+        // Add the settings to the plain VM one by one, to find those that the cluster refuses.
+        let mut omitted: BTreeSet<Tuning> = all.iter().map(|(tuning, _)| *tuning).collect();
+        verdict = Ok(dry_run(c, connection, &vm.without(omitted.clone()), target).await?);
+        for (tuning, _) in &all {
+            if refused.contains_key(tuning) {
+                continue;
+            }
+            omitted.remove(tuning);
+            match dry_run(c, connection, &vm.without(omitted.clone()), target).await {
+                Ok(_) => {}
+                Err(CliError::Refused { code, message }) if code != "E-NOQUORUM" => {
+                    let why = message.lines().next().unwrap_or_default();
+                    refused.insert(*tuning, format!("which the cluster refuses: {why}"));
+                    omitted.insert(*tuning);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    *vm = vm.without(refused.keys().copied());
+    for (tuning, text) in all {
+        let line = refused.get(&tuning).map(|why| format!("{text}, {why}"));
+        vm.dropped.extend(line);
+    }
+    if !verdict? {
+        vm.unchecked.push(
+            "whether the cluster accepts the VM: this node's release cannot tell in advance".into(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the settings that a dry run may accept although they would not work, each with its reason.
+async fn unavailable_tunings(
+    connection: &mut Connection,
+    vm: &SourceVm,
+) -> Result<BTreeMap<Tuning, String>, CliError> {
+    let all = vm.tunings();
+    // An older release ignores the fields that it does not know.
+    if !all.is_empty() && !operations::has_level(connection, TUNING_LEVEL).await? {
+        let why = format!("which needs format level {TUNING_LEVEL}");
+        return Ok(all.iter().map(|(it, _)| (*it, why.clone())).collect());
+    }
+    let Some(page_mib) = vm.compute.huge_page_mib else {
+        return Ok(BTreeMap::new());
+    };
+    let nodes = match connection.api.node_list(NodeListRequest::default()).await {
+        Ok(reply) => reply.into_inner().nodes,
+        Err(status) if status.code() == Code::PermissionDenied => Vec::new(),
+        Err(status) => return Err(status.into()),
+    };
+    let mut pools = nodes.iter().flat_map(|node| &node.huge_pages);
+    let fits = pools.any(|pool| {
+        let free_mib = pool.total_mib.saturating_sub(pool.committed_mib);
+        pool.page_mib == page_mib && free_mib >= vm.memory_mib
+    });
+    let why = "of which no node is known to have enough".to_owned();
+    Ok(BTreeMap::from_iter(
+        (!fits).then_some((Tuning::HugePages, why)),
+    ))
+}
+
+/// Asks whether the cluster would create the VM. Returns `false` if the node's release has no dry runs.
+async fn dry_run(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &SourceVm,
+    (volume, start): (&str, bool),
+) -> Result<bool, CliError> {
     let request = VmApplyRequest {
         change: c.change_of("check"),
         name: vm.name.clone(),
@@ -76,14 +157,8 @@ pub(super) async fn validate(
         create_only: false,
     };
     match connection.operations.vm_apply(request).await {
-        Ok(_) => Ok(()),
-        Err(status) if status.code() == Code::Unimplemented => {
-            vm.unchecked.push(
-                "whether the cluster accepts the VM: this node's release cannot tell in advance"
-                    .into(),
-            );
-            Ok(())
-        }
+        Ok(_) => Ok(true),
+        Err(status) if status.code() == Code::Unimplemented => Ok(false),
         Err(status) => Err(match CliError::from(status) {
             CliError::Refused { code, message } if code == "E-BRIDGE" => CliError::Refused {
                 code,
@@ -94,6 +169,31 @@ pub(super) async fn validate(
             error => error,
         }),
     }
+}
+
+fn disk_limits(limits: model::DiskLimits) -> Option<DiskLimits> {
+    let set = |limit: u64| (limit != 0).then_some(limit);
+    (!limits.is_unlimited()).then(|| DiskLimits {
+        iops: set(limits.iops),
+        read_iops: set(limits.read_iops),
+        write_iops: set(limits.write_iops),
+        bytes_s: set(limits.bytes_s),
+        read_bytes_s: set(limits.read_bytes_s),
+        write_bytes_s: set(limits.write_bytes_s),
+    })
+}
+
+fn compute(compute: model::Compute) -> Option<Compute> {
+    (compute != model::Compute::default()).then_some(Compute {
+        max_vcpus: compute.max_vcpus,
+        max_memory_mib: compute.max_memory_mib,
+        sockets: compute.sockets,
+        cores: compute.cores,
+        threads: compute.threads,
+        numa_nodes: compute.numa_nodes,
+        huge_page_mib: compute.huge_page_mib,
+        cpu_weight: compute.cpu_weight,
+    })
 }
 
 /// The VM's specification, with blank disks in place of the imported ones.
@@ -109,6 +209,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         bus: disk.bus.into(),
         serial: disk.serial.clone(),
         read_only: disk.read_only.then_some(true),
+        limits: disk_limits(disk.limits),
         ..DiskSpec::default()
     };
     let nic = |nic: &Nic| NicSpec {
@@ -119,7 +220,8 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         model: nic.model.into(),
         mtu: nic.mtu.map(u32::from),
         link_down: nic.link_down.then_some(true),
-        ..NicSpec::default()
+        trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
+        rate_bytes_s: nic.rate_bytes_s,
     };
     VmSpec {
         vcpus: vm.vcpus,
@@ -131,12 +233,19 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
             local_time: vm.rtc_local,
             smbios_serial: vm.smbios_serial.clone(),
             cloud_init: vm.cloud_init.clone(),
+            compute: compute(vm.compute),
+            network_boot: match vm.network_boot {
+                NetworkBoot::Off => None,
+                NetworkBoot::First => Some("first".into()),
+                NetworkBoot::Last => Some("last".into()),
+            },
             ..DiskBoot::default()
         })),
         disks: vm.disks.iter().map(disk).collect(),
         nics: vm.nics.iter().map(nic).collect(),
         tags: vm.tags.clone(),
         uuid: vm.uuid.clone(),
+        notes: (!vm.notes.is_empty()).then(|| vm.notes.clone()),
         ..VmSpec::default()
     }
 }

@@ -1,5 +1,6 @@
 //! Parses the JSON that `hyperv.ps1` writes on a Hyper-V host. Its names are those of the objects of `Get-VM`.
 
+use cluster_model::replicated::state::{DiskLimits, NetworkBoot};
 use serde_json::Value;
 
 use super::error::ImportError;
@@ -138,7 +139,7 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
         })
         .collect();
     if order.first() == Some(&"Network") {
-        vm.dropped.push("booting from the network".into());
+        vm.network_boot = NetworkBoot::First;
     }
     let mut drives = Vec::new();
     for drive in config.all("HardDrives") {
@@ -185,8 +186,11 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
         let id = format!("{bus}{controller}:{location}");
         drive.label(format!("disk {id}"));
         drive.accept("SupportPersistentReservations", "false");
-        drive.accept("MaximumIOPS", "0");
         let disk = Disk {
+            limits: DiskLimits {
+                iops: drive.lenient("MaximumIOPS").unwrap_or(0),
+                ..DiskLimits::default()
+            },
             id,
             content: Content::File(path.into()),
             location: path.to_owned(),

@@ -2,6 +2,8 @@
 
 mod devices;
 
+use cluster_model::replicated::state::NetworkBoot;
+
 use super::error::ImportError;
 use super::settings::Setting;
 use super::source_vm::SourceVm;
@@ -45,6 +47,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     memory(&mut vm, &domain)?;
     firmware(&mut vm, os)?;
     identity(&mut vm, &domain);
+    vm.network_boot = network_boot(&domain);
+    let notes = [domain.text("title"), domain.text("description")];
+    let notes: Vec<&str> = notes.into_iter().flatten().collect();
+    vm.set_notes(Some(&notes.join("\n\n")));
     // libosinfo names systems like http://microsoft.com/win/11 and http://debian.org/debian/12.
     let system = domain.text("metadata/libosinfo/os/@id");
     match system.and_then(|id| id.splitn(4, '/').nth(3)) {
@@ -89,9 +95,25 @@ fn processors(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
     let what = "number of vCPUs";
     let limit = domain.number("vcpu", what)?.unwrap_or(1);
     vm.vcpus = domain.number("vcpu/@current", what)?.unwrap_or(limit);
-    if vm.vcpus < limit {
-        vm.dropped
-            .push(format!("hot-plugging of up to {limit} vCPUs"));
+    let count = |name: &str| domain.lenient::<u32>(&format!("cpu/topology/@{name}"));
+    let cores = ["dies", "clusters", "cores"].map(|name| count(name).unwrap_or(1));
+    let cores = cores.into_iter().fold(1, u32::saturating_mul);
+    let cells = domain.all("cpu/numa/cell").len() as u32;
+    match count("sockets") {
+        Some(sockets) => vm.set_topology(sockets, cores, count("threads").unwrap_or(1)),
+        // libvirt's default is one socket for each vCPU, of which Windows uses only a few.
+        None => vm.set_topology(1, limit, 1),
+    }
+    if let Some(numa) = domain.find("cpu/numa") {
+        numa.take();
+        vm.compute.numa_nodes = (cells > 1).then_some(cells);
+    }
+    if let Some(shares) = domain.lenient::<u32>("cputune/shares") {
+        // The default is 1024 with cgroup v1 and 100 with v2, and the domain does not say which its host has.
+        vm.set_cpu_weight(match shares.is_multiple_of(256) {
+            true => shares / 256 * 25,
+            false => shares,
+        });
     }
     if let Some(cpu) = domain.find("cpu") {
         if let Some(model) = cpu.text("model").or(cpu.peek("@mode")) {
@@ -119,13 +141,59 @@ fn memory(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
         vm.dropped
             .push(format!("the balloon target of {current} MiB"));
     }
+    if let Some(max) = mib("maxMemory") {
+        vm.compute.max_memory_mib = (max > vm.memory_mib).then_some(max);
+        domain.ignore("maxMemory/@slots");
+    }
+    if let Some(pages) = domain.find("memoryBacking/hugepages") {
+        vm.compute.huge_page_mib = huge_page_mib(pages);
+        if vm.compute.huge_page_mib.is_some() {
+            pages.take();
+        }
+    }
     Ok(())
+}
+
+/// The page size, if all of the memory has the same one.
+fn huge_page_mib(pages: &Setting) -> Option<u32> {
+    let page = match pages.all("page")[..] {
+        [] => return Some(2),
+        [page] => page,
+        _ => return None,
+    };
+    let size = in_mib(page.peek("@size")?, page.peek("@unit"))?;
+    u32::try_from(size).ok()
+}
+
+/// Reads the place of the network in the boot order, which either the domain or its devices state.
+fn network_boot(domain: &Setting) -> NetworkBoot {
+    let place = |kind: &str, device: &str| {
+        let mut entries = domain.all("os/boot/@dev").into_iter();
+        let orders = domain.all(&format!("devices/{device}/boot/@order"));
+        let orders = orders
+            .iter()
+            .filter_map(|it| it.value.parse::<usize>().ok());
+        orders.min().or(entries.position(|it| it.value == kind))
+    };
+    domain.accept("os/boot/@dev", "network");
+    for order in domain.all("devices/interface/boot/@order") {
+        order.read();
+    }
+    match (place("network", "interface"), place("hd", "disk")) {
+        (None, _) => NetworkBoot::Off,
+        (Some(network), Some(disk)) if disk < network => NetworkBoot::Last,
+        (Some(_), _) => NetworkBoot::First,
+    }
 }
 
 /// The size of an element with a unit, which is KiB by default.
 fn mib(memory: &Setting) -> Option<u64> {
-    let number: u64 = memory.read().parse().ok()?;
-    let unit = memory.text("@unit").unwrap_or("KiB").to_ascii_lowercase();
+    in_mib(memory.read(), memory.text("@unit"))
+}
+
+fn in_mib(number: &str, unit: Option<&str>) -> Option<u64> {
+    let number: u64 = number.parse().ok()?;
+    let unit = unit.unwrap_or("KiB").to_ascii_lowercase();
     let bytes = match (unit.split_at_checked(1)?, "kmgt".find(unit.get(..1)?)) {
         (("b", "" | "yte" | "ytes"), _) => 1,
         ((_, "" | "ib"), Some(power)) => 1024_u64.pow(power as u32 + 1),

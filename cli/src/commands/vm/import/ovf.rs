@@ -64,6 +64,9 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         .into_iter()
         .find_map(|name| system.peek(&format!("OperatingSystemSection/{name}")));
     vm.set_os(os.unwrap_or_default())?;
+    let annotation = system.text("AnnotationSection/Annotation");
+    vm.set_notes(annotation.or_else(|| system.text("Description")));
+    system.ignore("AnnotationSection");
     let is_ovirt = ovirt::is_dialect(&envelope, system);
     // VirtualBox includes its own settings, which are more detailed than its items.
     let machine = system
@@ -82,7 +85,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         let name = name.map_or(format!("a device of type {kind}"), str::to_owned);
         item.label(&name);
         match kind {
-            PROCESSORS => vm.vcpus = processors(item)?,
+            PROCESSORS => processors(&mut vm, item)?,
             MEMORY => {
                 let unit = item.text("AllocationUnits").unwrap_or("MegaBytes");
                 vm.memory_mib = bytes(item.text("VirtualQuantity").unwrap_or_default(), unit)?
@@ -189,18 +192,24 @@ fn vmware(vm: &mut SourceVm, hardware: &Setting) -> Result<(), ImportError> {
     Ok(())
 }
 
-fn processors(item: &Setting) -> Result<u32, ImportError> {
+fn processors(vm: &mut SourceVm, item: &Setting) -> Result<(), ImportError> {
     let count = |name| item.number::<u32>(name, "number of processors");
     item.ignore("AllocationUnits");
     let total = count("VirtualQuantity")?;
     // oVirt states the topology instead.
     let Some(sockets) = count("num_of_sockets")? else {
-        return total.ok_or(ImportError::Missing("number of processors"));
+        vm.vcpus = total.ok_or(ImportError::Missing("number of processors"))?;
+        if let Some(cores) = item.lenient("CoresPerSocket") {
+            vm.set_cores_per_socket(cores);
+            item.ignore("CoresPerSocket/@required");
+        }
+        return Ok(());
     };
     let (cores, threads) = (count("cpu_per_socket")?, count("threads_per_cpu")?);
-    Ok(sockets
-        .saturating_mul(cores.unwrap_or(1))
-        .saturating_mul(threads.unwrap_or(1)))
+    let (cores, threads) = (cores.unwrap_or(1), threads.unwrap_or(1));
+    vm.vcpus = sockets.saturating_mul(cores).saturating_mul(threads);
+    vm.set_topology(sockets, cores, threads);
+    Ok(())
 }
 
 fn interface(vm: &mut SourceVm, item: &Setting, is_ovirt: bool) -> Result<(), ImportError> {

@@ -5,6 +5,7 @@ mod cloud_init;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
+use cluster_model::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
 use percent_encoding::percent_decode_str;
 
 use super::error::ImportError;
@@ -97,7 +98,6 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         cloud_init::read(&mut vm, &config, &interfaces);
     }
     for (path, values) in [
-        ("numa", "0"),
         ("balloon", "0"),
         ("onboot", "0"),
         ("template", "0"),
@@ -113,9 +113,9 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     }
     config.ignore("efidisk0 tpmstate0/size");
     config.ignore(IGNORED);
-    if text.lines().any(|line| line.starts_with('#')) {
-        vm.dropped.push("the notes".into());
-    }
+    let own = text.lines().take_while(|line| !line.starts_with('['));
+    let notes: Vec<&str> = own.filter_map(|line| line.strip_prefix('#')).collect();
+    vm.set_notes(Some(&decode(&notes.join("\n"))));
     vm = vm.account_for(&config);
     report_sections(&mut vm, sections);
     Ok(vm)
@@ -171,16 +171,18 @@ fn numbered<'a>(config: &'a Setting, kind: &str) -> Vec<(u32, &'a Setting)> {
 fn processors(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
     let count = |key| config.number::<u32>(key, "number of processors");
     let sockets = count("sockets")?.or(count("smp")?).unwrap_or(1);
-    let limit = count("cores")?.unwrap_or(1).saturating_mul(sockets);
-    vm.vcpus = count("vcpus")?.unwrap_or(limit);
-    if vm.vcpus < limit {
-        vm.dropped
-            .push(format!("hot-plugging of up to {limit} vCPUs"));
+    let cores = count("cores")?.unwrap_or(1);
+    vm.vcpus = count("vcpus")?.unwrap_or(cores.saturating_mul(sockets));
+    vm.set_topology(sockets, cores, 1);
+    if config.flag("numa") == Some(true) {
+        vm.compute.numa_nodes = vm.compute.sockets;
     }
-    if sockets > 1 {
-        vm.changed
-            .push(format!("the {sockets} CPU sockets become one"));
-    }
+    vm.compute.huge_page_mib = config.converted("hugepages", |size| match size {
+        "2" | "any" => Some(2),
+        "1024" => Some(1_024),
+        _ => None,
+    });
+    vm.set_cpu_weight(config.lenient("cpuunits").unwrap_or(0));
     if let Some(model) = config.text("cpu").or(config.text("cpu/cputype")) {
         vm.changed.push(format!(
             "the CPU model {model} becomes common (vm set --cpu-model)"
@@ -244,7 +246,7 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<bool, ImportError> {
         .or(first)
         .unwrap_or_default();
     if order.starts_with("net") || legacy.is_some_and(|it| it.starts_with('n')) {
-        vm.dropped.push("booting from the network".into());
+        vm.network_boot = NetworkBoot::First;
     }
     disks.sort_by_cached_key(|(bus, number, drive, _)| {
         let place = order.split(';').position(|name| name == drive.name);
@@ -290,9 +292,32 @@ fn disk(drive: &Setting, volume: String) -> Result<Disk, ImportError> {
         location: volume,
         serial: drive.text("serial").map(decode),
         read_only: drive.flag("ro") == Some(true),
+        limits: limits(drive),
         size_bytes: drive.text("size").map(size).transpose()?,
         ..Disk::default()
     })
+}
+
+fn limits(drive: &Setting) -> DiskLimits {
+    let iops = |suffix: &str| drive.lenient(&format!("iops{suffix}")).unwrap_or(0);
+    let bytes_s = |suffix: &str| {
+        let rate = drive.converted(&format!("mbps{suffix}"), mebibytes);
+        rate.or_else(|| drive.lenient(&format!("bps{suffix}")))
+            .unwrap_or(0)
+    };
+    DiskLimits {
+        iops: iops(""),
+        read_iops: iops("_rd"),
+        write_iops: iops("_wr"),
+        bytes_s: bytes_s(""),
+        read_bytes_s: bytes_s("_rd"),
+        write_bytes_s: bytes_s("_wr"),
+    }
+}
+
+/// Converts a rate to bytes. The manual of Proxmox VE says megabytes, but its code multiplies by 1024².
+fn mebibytes(number: &str) -> Option<u64> {
+    bytes(&format!("{number}M"))
 }
 
 /// Parses a size such as `32G`, `4.5G` or `512`.
@@ -310,7 +335,8 @@ fn decode(text: &str) -> String {
 
 /// Reads a NIC, and returns whether the VM keeps it.
 fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
-    if device.find("trunks").is_some() {
+    let trunks = device.converted("trunks", VlanSet::parse);
+    if trunks.is_none() && device.find("trunks").is_some() {
         vm.drop_trunk(device);
         return Ok(false);
     }
@@ -332,6 +358,8 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
             device.number("mtu", "MTU")?
         },
         link_down: device.flag("link_down") == Some(true),
+        trunks: trunks.unwrap_or_default(),
+        rate_bytes_s: device.converted("rate", mebibytes).filter(|it| *it != 0),
         ..Nic::default()
     };
     device.accept("firewall", "0");

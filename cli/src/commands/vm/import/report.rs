@@ -64,6 +64,7 @@ impl SourceVm {
         kept.extend(self.disks.iter().map(|disk| format!("disk {disk}")));
         kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
         kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));
+        kept.extend(self.tunings().into_iter().map(|(_, text)| text));
         kept
     }
 }

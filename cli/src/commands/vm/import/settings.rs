@@ -120,6 +120,19 @@ impl Setting {
         self.text(path).map(parse).transpose()
     }
 
+    /// Reads an optional setting. A value that `convert` does not accept stays unread.
+    pub fn converted<T>(&self, path: &str, convert: impl Fn(&str) -> Option<T>) -> Option<T> {
+        let setting = self.find(path)?;
+        let value = convert(&setting.value)?;
+        setting.read();
+        Some(value)
+    }
+
+    /// Reads an optional number. Any other value stays unread.
+    pub fn lenient<T: FromStr>(&self, path: &str) -> Option<T> {
+        self.converted(path, |text| text.parse().ok())
+    }
+
     /// Reads a Boolean value. Any other value stays unread.
     pub fn flag(&self, path: &str) -> Option<bool> {
         let is_true = self.accept(path, "1 true yes on");

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use cluster_model::replicated::limits;
+use cluster_model::replicated::state::{Compute, DiskLimits, NetworkBoot, VlanSet};
 pub(super) use proto::admin::{Bus, CloudInit, NicModel};
 use serde::Serialize;
 
@@ -26,6 +27,8 @@ pub(crate) struct SourceVm {
     pub name: String,
     pub vcpus: u32,
     pub memory_mib: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub compute: Compute,
     pub uefi: bool,
     /// Only with UEFI.
     pub secure_boot: bool,
@@ -40,7 +43,11 @@ pub(crate) struct SourceVm {
     pub disks: Vec<Disk>,
     pub cd_drive: bool,
     pub nics: Vec<Nic>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_boot: NetworkBoot,
     pub tags: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub notes: String,
     /// The SMBIOS UUID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uuid: Option<String>,
@@ -100,6 +107,8 @@ pub(crate) struct Disk {
     pub bus: Bus,
     pub serial: Option<String>,
     pub read_only: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub limits: DiskLimits,
     /// The size that the definition states, and after an inspection the size that the disk will have.
     pub size_bytes: Option<u64>,
     /// The location in the source: a path, or a storage name and a volume.
@@ -160,6 +169,10 @@ pub(crate) struct Nic {
     pub model: NicModel,
     pub mtu: Option<u16>,
     pub link_down: bool,
+    #[serde(serialize_with = "as_shown", skip_serializing_if = "is_default")]
+    pub trunks: VlanSet,
+    #[serde(skip_serializing_if = "is_default")]
+    pub rate_bytes_s: Option<u64>,
     /// Other names of its network that `--bridge` can match, the most specific first.
     #[serde(skip)]
     pub aliases: Vec<String>,
@@ -312,11 +325,11 @@ impl SourceVm {
         Ok(())
     }
 
-    /// Drops a NIC that is in several VLANs. Without them it would be in a network where it never was.
+    /// Drops a NIC whose VLANs are unknown or have no equivalent. Without them it would be in a network where it never was.
     pub(super) fn drop_trunk(&mut self, nic: &Setting) {
         let nic_summary = nic.summary().unwrap_or_default();
         self.dropped.push(format!(
-            "a trunk or private VLAN interface; add one interface for each VLAN: {nic_summary}"
+            "a trunk or private VLAN interface; add it again with its VLANs: {nic_summary}"
         ));
         nic.take();
     }
@@ -355,6 +368,10 @@ impl fmt::Display for Content {
             Content::Empty { size_bytes } => write!(f, "{} (empty)", output::bytes(*size_bytes)),
         }
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 fn as_shown<S: serde::Serializer>(choice: &impl fmt::Display, to: S) -> Result<S::Ok, S::Error> {

@@ -48,6 +48,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
                 .into(),
         );
     }
+    if let Some(cores) = config.lenient("cpuid/coresPerSocket") {
+        vm.set_cores_per_socket(cores);
+    }
+    vm.set_notes(config.text("annotation"));
     identity(&mut vm, &config);
     drives(&mut vm, &config)?;
     let number = |device: &Setting| device.name.get("ethernet".len()..)?.parse::<u32>().ok();

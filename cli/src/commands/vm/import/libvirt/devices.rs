@@ -1,5 +1,7 @@
 //! Reads the `<devices>` element of a libvirt domain.
 
+use cluster_model::replicated::state::{DiskLimits, VlanSet};
+
 use super::super::error::ImportError;
 use super::super::settings::Setting;
 use super::super::source_vm::{Content, Disk, Nic, SourceVm, vlan};
@@ -137,7 +139,16 @@ fn disk(vm: &mut SourceVm, devices: &Setting, drive: &Setting) -> Result<(), Imp
     } else {
         None
     };
+    let limit = |name: &str| drive.lenient(&format!("iotune/{name}_sec")).unwrap_or(0);
     let disk = Disk {
+        limits: DiskLimits {
+            iops: limit("total_iops"),
+            read_iops: limit("read_iops"),
+            write_iops: limit("write_iops"),
+            bytes_s: limit("total_bytes"),
+            read_bytes_s: limit("read_bytes"),
+            write_bytes_s: limit("write_bytes"),
+        },
         id: name.to_owned(),
         content: Content::File(location.clone().into()),
         location,
@@ -154,11 +165,52 @@ fn disk(vm: &mut SourceVm, devices: &Setting, drive: &Setting) -> Result<(), Imp
     vm.add_disk(disk, controller)
 }
 
+/// Reads a trunk's untagged and tagged VLANs. A native VLAN whose frames keep their tags has no equivalent.
+fn trunk(vlans: &Setting) -> Option<(Option<u16>, VlanSet)> {
+    let (mut native, mut tagged) = (None, Vec::new());
+    for tag in vlans.all("tag") {
+        match tag.peek("@nativeMode") {
+            None => tagged.push(tag.peek("@id")?),
+            Some("untagged") => native = Some(vlan(tag.peek("@id")?).ok()?),
+            Some(_) => return None,
+        }
+    }
+    let tagged = VlanSet::parse(&tagged.join(","))?;
+    (native.is_some() || !tagged.is_empty()).then(|| {
+        vlans.take();
+        (native, tagged)
+    })
+}
+
+/// Reads a limit on both directions, in kilobytes per second. A limit on only one stays unread.
+fn rate_bytes_s(vm: &mut SourceVm, device: &Setting) -> Option<u64> {
+    let paths = ["bandwidth/inbound/@average", "bandwidth/outbound/@average"];
+    let average = |path| device.peek(path)?.parse::<u64>().ok().filter(|it| *it != 0);
+    let (inbound, outbound) = (average(paths[0])?, average(paths[1])?);
+    for path in paths {
+        device.text(path);
+    }
+    if inbound != outbound {
+        vm.changed.push(format!(
+            "an interface's limits of {inbound} and {outbound} kB/s become the higher one in both directions"
+        ));
+    }
+    inbound.max(outbound).checked_mul(1_000)
+}
+
 fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
-    if device.peek("vlan/@trunk") == Some("yes") || device.all("vlan/tag").len() > 1 {
+    let is_trunk = device.peek("vlan/@trunk") == Some("yes") || device.all("vlan/tag").len() > 1;
+    let (untagged, trunks) = if !is_trunk {
+        let id = device.text("vlan/tag/@id");
+        (id.map(vlan).transpose()?, VlanSet::default())
+    } else if let Some(vlans) = device.find("vlan").and_then(trunk) {
+        let note = "the untagged frames of a trunk interface go to the bridge's default VLAN";
+        vm.changed.extend(vlans.0.is_none().then(|| note.into()));
+        vlans
+    } else {
         vm.drop_trunk(device);
         return Ok(());
-    }
+    };
     let kind = device.text("@type").unwrap_or_default();
     let (network, bridge) = (
         device.text("source/@network"),
@@ -182,7 +234,9 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
         bridge: name.to_owned(),
         aliases: aliases.map(str::to_owned).collect(),
         mac: device.text("mac/@address").map(str::to_owned),
-        vlan: device.text("vlan/tag/@id").map(vlan).transpose()?,
+        vlan: untagged,
+        trunks,
+        rate_bytes_s: rate_bytes_s(vm, device),
         mtu: device.number("mtu/@size", "MTU")?,
         link_down: device.text("link/@state") == Some("down"),
         ..Nic::default()

@@ -36,9 +36,9 @@ fn a_generation_2_vm_keeps_its_firmware_and_boot_disk() {
             "scsi0:1: DIR/os.vhdx, sata",
             "scsi0:0: DIR/data.vhdx",
             "External, 00:15:5d:01:02:03, e1000e, VLAN 20",
+            "the limits of disk scsi0:0: 500 IOPS",
             "dynamic memory",
             "trunk",
-            "disk scsi0:0: MaximumIOPS=500",
         ],
     );
     for (state, is_on) in [("0", true), ("1", false), ("\"Off\"", false)] {

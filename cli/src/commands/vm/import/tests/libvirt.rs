@@ -48,8 +48,8 @@ fn windows_keeps_what_it_needs_to_boot() {
             "sda: /none/c, scsi",
             "sdb: /none/d, sata\n",
             "br0, with a new address, virtio, VLAN 42",
+            "the trunk interface on br0 with the VLANs 1-2",
             "disk sdb becomes writable",
-            "trunk",
             "hostdev (mode=subsystem, type=pci)",
         ],
     );
@@ -180,4 +180,38 @@ fn a_name_without_latin_letters_needs_the_name_option() {
         (&*source.vm("").name, &*source.vm("--name web").name),
         ("", "web")
     );
+}
+
+#[test]
+fn limits_and_compute_options_are_kept() {
+    let settings = "<description>Shop</description><vcpu current='4'>8</vcpu><maxMemory slots='16' unit='GiB'>4</maxMemory>
+        <cpu><topology sockets='2' dies='1' cores='2' threads='2'/><numa><cell id='0'/><cell id='1'/></numa></cpu>
+        <cputune><shares>2048</shares></cputune><memoryBacking><hugepages><page size='2048'/></hugepages></memoryBacking>
+        <os><boot dev='hd'/><boot dev='network'/></os>";
+    let devices = "<disk><source file='/none/a'/><target dev='vda'/>
+        <iotune><total_iops_sec>300</total_iops_sec><write_bytes_sec>1048576</write_bytes_sec></iotune></disk>
+        <interface type='bridge'><source bridge='br0'/><model type='virtio'/>
+        <vlan trunk='yes'><tag id='5' nativeMode='untagged'/><tag id='7'/></vlan>
+        <bandwidth><inbound average='1000'/><outbound average='2000'/></bandwidth></interface>";
+    let source = domain(settings, devices);
+    source.reports(
+        "",
+        &[
+            "virtio, VLAN 5",
+            "with the VLANs 7\n",
+            "disk vda: 300 IOPS, 1 MiB/s for writes",
+            "booting from the network last",
+            "2 CPU sockets, 2 threads per core, hot-plugging of up to 8 vCPUs",
+            "2 NUMA nodes",
+            "up to 4 GiB of memory",
+            "huge pages of 2 MiB",
+            "the CPU weight 200",
+            "the notes",
+            "become the higher one",
+            "dropped  nothing",
+        ],
+    );
+    assert_eq!(source.vm("").nics[0].rate_bytes_s, Some(2_000_000));
+    let tagged_native = domain("", &devices.replace("'untagged'", "'tagged'"));
+    assert!(tagged_native.vm("").nics.is_empty());
 }

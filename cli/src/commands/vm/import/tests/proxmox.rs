@@ -48,15 +48,16 @@ fn a_vm_keeps_its_settings_and_the_rest_is_reported() {
             "tag prod",
             "tag db",
             "tag old",
+            "the limit of 10 MiB/s of the interface on vmbr0",
+            "2 CPU sockets, hot-plugging of up to 4 vCPUs",
             "pc-i440fx-8.1 becomes q35",
         ],
     );
     assert_eq!(
         source.vm("").dropped,
         [
-            "hot-plugging of up to 4 vCPUs",
             "the medium in the CD drive: local:iso/debian.iso",
-            "net0: firewall=1, rate=10",
+            "net0: firewall=1",
             "pending changes to: memory",
             "snapshot before-update",
         ]
@@ -153,4 +154,59 @@ fn absent_options_have_the_defaults_of_proxmox() {
     assert!(!vm.secure_boot);
     assert!(vm.changed.iter().any(|it| it.contains("TPM 1.2")));
     assert_eq!(Source::new("proxmox", "smp: 3\ncores: 2").vm("").vcpus, 6);
+}
+
+const TUNED: &str = "\
+#Owner%3A Ann
+#second line
+boot: order=net0;scsi0
+sockets: 2
+cores: 4
+numa: 1
+hugepages: 1024
+cpuunits: 200
+ide2: tank:vm-100-cloudinit,media=cdrom
+scsi0: tank:a,iops_rd=500,mbps=1.5,mbps_max=9
+net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,tag=5,trunks=10;20-29,rate=1
+ipconfig0: ip=dhcp
+net1: virtio=BC:24:11:00:00:02,bridge=vmbr1,rate=12.5
+ipconfig1: ip=dhcp
+[old]
+#of the snapshot
+";
+
+#[test]
+fn limits_and_compute_options_reach_the_specification() {
+    let vm = Source::new("proxmox", TUNED).vm("");
+    assert_eq!(vm.dropped, ["scsi0: mbps_max=9", "snapshot old"]);
+    let spec = cluster::spec(&vm, "vol");
+    assert_eq!(spec.notes(), "Owner: Ann\nsecond line");
+    let limits = spec.disks[0].limits.unwrap();
+    assert_eq!((limits.read_iops(), limits.bytes_s()), (500, 3 * MIB / 2));
+    assert_eq!(
+        (spec.nics[0].vlan(), spec.nics[0].trunks()),
+        (5, "10,20-29")
+    );
+    assert_eq!(spec.nics[1].rate_bytes_s(), 25 * MIB / 2);
+    let Some(proto::admin::vm_spec::Boot::Disk(pc)) = spec.boot else {
+        panic!("not a QEMU guest");
+    };
+    let expected = proto::admin::Compute {
+        sockets: Some(2),
+        numa_nodes: Some(2),
+        huge_page_mib: Some(1_024),
+        cpu_weight: Some(200),
+        ..Default::default()
+    };
+    assert_eq!((pc.compute, pc.network_boot()), (Some(expected), "first"));
+}
+
+#[test]
+fn a_vm_can_do_without_every_setting_of_level_4() {
+    let vm = Source::new("proxmox", TUNED).vm("");
+    let plain = vm.without(vm.tunings().into_iter().map(|(tuning, _)| tuning));
+    assert!(plain.tunings().is_empty());
+    assert_eq!((plain.vcpus, plain.nics.len()), (8, 1));
+    let network = plain.cloud_init.unwrap().network_config;
+    assert!(!network.contains(":00:01") && network.contains(":00:02"));
 }

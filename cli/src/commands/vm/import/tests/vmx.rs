@@ -92,3 +92,10 @@ fn the_byte_order_of_the_uuid_follows_the_smbios_version() {
         assert!(uuid.starts_with(start), "{uuid}");
     }
 }
+
+#[test]
+fn sockets_and_the_annotation_are_kept() {
+    let text = "memsize = 64\nnumvcpus = 4\ncpuid.coresPerSocket = 2\nannotation = \"a|0Ab\"";
+    let vm = Source::new("vmx", text).vm("");
+    assert_eq!((vm.compute.sockets, vm.notes.as_str()), (Some(2), "a\nb"));
+}
