@@ -117,6 +117,8 @@ struct State {
     actions_applied: LogIndex,
     /// The error of the last requested action, or an empty string.
     could_not: String,
+    /// The reason that the running VM lacks a part of its definition, until an attempt to apply it succeeds.
+    unapplied: Option<String>,
     stop_asked: bool,
     /// The VM stopped without draining its disks.
     undrained: bool,
@@ -179,6 +181,7 @@ impl Monitor {
             snapshot_sizes: Default::default(),
             actions_applied: config.wishes.since,
             could_not: String::new(),
+            unapplied: None,
             stop_asked: false,
             undrained: false,
             shutdown: Shutdown::NotAsked,

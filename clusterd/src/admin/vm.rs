@@ -269,6 +269,7 @@ impl AdminService {
         let vm = vm_named(change.principal, &state, text)?;
         if desired == Desired::Running && !vm.has_guest_state() {
             self.has_qemu(&vm.wanted().spec)?;
+            validation::check_huge_pages(&state, &vm.wanted().spec, on)?;
         }
         let is_new_start = desired == Desired::Running && vm.desired == Desired::Stopped;
         let vm = vm.id;

@@ -519,4 +519,23 @@ mod tests {
         assert_eq!(read.incoming, Some(incoming));
         assert_eq!(read.confinement, confinement);
     }
+
+    #[test]
+    fn a_network_with_a_vlan_confines_a_trunk() {
+        use cluster_model::replicated::state::{Network, VlanSet};
+
+        let mut state = state();
+        let mut vm = Vm::clone(state.vms.values().next().unwrap());
+        vm.spec.nics[0].trunks = VlanSet(vec![(10, 20)]);
+        for (vlan, is_trunk) in [(None, true), (Some(30), false)] {
+            let network = Network {
+                bridge: "br0".into(),
+                elsewhere: BTreeMap::new(),
+                vlan,
+            };
+            state.networks.insert(name("lan"), network);
+            let nic = &nics(&state, &vm, (NodeId(1), Token(5)), &BTreeMap::new())[0];
+            assert_eq!((nic.vlan, !nic.trunks.is_empty()), (vlan, is_trunk));
+        }
+    }
 }

@@ -39,7 +39,10 @@ impl Monitor {
         }
         self.require_running()?;
         // This may wait for a server, so it runs outside the `operation` lock, which a thaw needs.
-        let mut done = self.machine.attend(wanted).await;
+        let attended = self.machine.attend(wanted).await;
+        self.lock().unapplied = attended
+            .err()
+            .map(|error| format!("the running VM differs from its definition: {error}"));
         let pressed = wishes.one_shot_after(heard);
         {
             let _operation = self.operation.lock().await;
@@ -52,9 +55,10 @@ impl Monitor {
                 self.guest_reset(Phase::Running).await;
             }
         }
-        if matches!(pressed, Some(Wish::Shutdown | Wish::Reboot)) {
-            done = done.and(self.machine.press_power_button().await);
-        }
+        let done = match pressed {
+            Some(Wish::Shutdown | Wish::Reboot) => self.machine.press_power_button().await,
+            _ => Ok(()),
+        };
         self.note_outcome(done);
         self.lock().actions_applied = wishes.since;
         self.notify();
@@ -68,13 +72,17 @@ impl Monitor {
         }
     }
 
-    /// Records the outcome of the last requested action for the status.
+    /// Records the outcome of the last requested action for the status. Its success does not hide an unapplied change.
     pub(super) fn note_outcome(&self, done: Result<(), HostError>) {
-        let why = done.err().map(|error| error.to_string());
-        if let Some(why) = &why {
+        let failures = [
+            done.err().map(|it| it.to_string()),
+            self.lock().unapplied.clone(),
+        ];
+        let why = Vec::from_iter(failures.into_iter().flatten()).join("; ");
+        if !why.is_empty() {
             tracing::warn!(why, "cannot apply a requested action");
         }
-        self.lock().could_not = why.unwrap_or_default();
+        self.lock().could_not = why;
     }
 
     pub(super) async fn set_standstill(

@@ -272,6 +272,17 @@ async fn repeated_or_late_actions_apply_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unapplied_change_is_reported_until_it_applies() {
+    let (monitor, _machine) = running().await;
+    monitor.lock().unapplied = Some("no bridge".into());
+    // A memory snapshot ends like this.
+    monitor.note_outcome(Ok(()));
+    assert_eq!(monitor.status().could_not, "no bridge");
+    tell(&monitor, wish(Wish::Resume, 5)).await.expect("heard");
+    assert_eq!(monitor.status().could_not, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pause_and_freeze_are_independent() {
     let (monitor, machine) = running_until(clock::boottime_ns() + 1_000_000_000).await;
     tell(&monitor, wish(Wish::Pause, 1)).await.expect("heard");

@@ -244,9 +244,7 @@ async fn apply(
     let after = reply.after.unwrap_or_else(|| before.clone());
     let mut latest = after.clone();
     if !args.diff {
-        if after.wish_waits {
-            power::await_power_action(c, connection, &name).await?;
-        }
+        power::await_live_changes(c, connection, &before, &after).await?;
         if let Some(operation) = reply.operation.filter(|_| !c.no_wait) {
             operations::wait(connection, operation, Some(c.timeout)).await?;
         }

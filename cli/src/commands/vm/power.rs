@@ -118,6 +118,22 @@ pub(crate) async fn shut_down(
     )))
 }
 
+/// Waits until the VM's monitor has applied a new definition. Fails if it could not, and warns of an earlier failure.
+pub(super) async fn await_live_changes(
+    c: &Context,
+    connection: &mut Connection,
+    before: &VmView,
+    after: &VmView,
+) -> Result<(), CliError> {
+    let has_failed = !after.could_not.is_empty();
+    if after.wish_waits || (has_failed && after.could_not != before.could_not) {
+        await_power_action(c, connection, &after.name).await?;
+    } else if has_failed {
+        crate::client::warn(format!("{}: {}", after.name, after.could_not));
+    }
+    Ok(())
+}
+
 /// Waits until the VM's monitor has carried out the latest request.
 pub(super) async fn await_power_action(
     c: &Context,

@@ -387,8 +387,8 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
             "warning: the cloud-init network configuration of {name} still names the removed NIC {mac}, so no NIC gets its address; configure the address in the guest, or add a NIC with that MAC address: clusterctl vm set {name} --add-nic NETWORK,{mac}"
         );
     }
-    if after.wish_waits && !args.dry_run {
-        power::await_power_action(c, &mut connection, &name).await?;
+    if !args.dry_run {
+        power::await_live_changes(c, &mut connection, &before, &after).await?;
     }
     c.print(&after, words)
 }

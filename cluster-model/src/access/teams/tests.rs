@@ -145,3 +145,26 @@ fn user_data_is_hidden_only_from_viewers() {
     let hidden = callers.map(|who| world.state.hides_user_data_from(&who));
     assert_eq!(hidden, [true, false, false]);
 }
+
+#[test]
+fn a_team_cannot_raise_a_cpu_weight_above_the_default() {
+    let world = World::new(1, 1_024);
+    let weighted = |weight| VmSpec {
+        tags: names("shop"),
+        priority: DEFAULT_PRIORITY,
+        ..crate::testing::pc(|pc| pc.compute.cpu_weight = Some(weight))
+    };
+    let above = |weight, max| Err(TeamRefusal::CpuWeight { weight, max });
+    for (scope, before, weight, expected) in [
+        ("", None, 500, Ok(())),
+        ("shop", None, 100, Ok(())),
+        ("shop", None, 101, above(101, 100)),
+        ("shop", Some(50), 100, Ok(())),
+        ("shop", Some(500), 500, Ok(())),
+        ("shop", Some(500), 501, above(501, 500)),
+    ] {
+        let (who, before) = (caller(Role::Operator, scope), before.map(weighted));
+        let verdict = (world.state).check_team_rules(&who, before.as_ref(), &weighted(weight));
+        assert_eq!(verdict, expected, "{scope}: {weight}");
+    }
+}

@@ -163,7 +163,7 @@ impl ClusterState {
             ..known.clone()
         };
         changed.hotplug.failure = None;
-        self.apply_live_device_changes(index, &mut changed, &wanted)?;
+        self.apply_live_device_changes(index, &mut changed, &wanted, &asked.0.nics)?;
         if known.ownership.owner.is_some() && known.pc().is_some() {
             self.hot_add(known, &wanted.spec, &mut changed)?;
             // A balloon cannot return parts of huge pages.

@@ -1,7 +1,8 @@
 //! Applies the disk and NIC options that change while a QEMU guest runs, without hot-plugging.
 //!
 //! The record changes at once, so a failover or migration uses the new values. The owner passes them to the monitor like a
-//! power action, and a migration waits for that.
+//! power action, and a migration waits for that. A NIC change that the monitor cannot take now is left pending instead,
+//! as it is below level 4.
 
 use crate::feature_levels::LIVE_DEVICE_OPTIONS;
 use crate::ids::LogIndex;
@@ -15,11 +16,13 @@ fn is_same_hardware(one: &NicSpec, other: &NicSpec) -> bool {
 
 impl ClusterState {
     /// Gives the disks of `vm` their wanted limits, and its NICs their wanted network, VLANs, link state and rate.
+    /// `asked` has the NICs of `wanted` as the command states them.
     pub(super) fn apply_live_device_changes(
         &self,
         index: LogIndex,
         vm: &mut Vm,
         wanted: &Definition,
+        asked: &[NicSpec],
     ) -> Result<(), Rejection> {
         if self.level < LIVE_DEVICE_OPTIONS || vm.pc().is_none() || wanted.spec.boot.pc().is_none()
         {
@@ -31,13 +34,21 @@ impl ClusterState {
                 has_changed |= std::mem::replace(&mut disk.limits, new.limits) != new.limits;
             }
         }
+        let is_running = vm.ownership.owner.is_some();
+        let is_busy = is_running && self.check_accepts_power_action(vm).is_err();
         for nic in &mut vm.spec.nics {
-            let mut nics = wanted.spec.nics.iter();
-            if let Some(new) = nics.find(|new| is_same_hardware(new, nic)) {
+            let mut nics = wanted.spec.nics.iter().zip(asked);
+            let Some((new, asked)) = nics.find(|(new, _)| is_same_hardware(new, nic)) else {
+                continue;
+            };
+            // A new rate or trunk is not worth unplugging the NIC, so it is refused while the VM is busy.
+            let may_wait = (new.rate_bytes_s, &new.trunks) == (nic.rate_bytes_s, &nic.trunks);
+            let waits = asked.replug || (is_busy && may_wait);
+            if !waits {
                 has_changed |= std::mem::replace(nic, new.clone()) != *new;
             }
         }
-        if has_changed && vm.ownership.owner.is_some() {
+        if has_changed && is_running {
             self.check_accepts_power_action(vm)?;
             vm.wishes.since = index;
         }
@@ -89,6 +100,23 @@ mod tests {
         assert_eq!(known.disks[0].limits.iops, 100);
         world.migrate(vm, NodeId(2));
         world.refused(change(&world, vm, |_, limits| limits.iops = 200));
+    }
+
+    #[test]
+    fn a_nic_change_is_pending_for_an_old_monitor_and_during_a_migration() {
+        let (mut world, vm) = running();
+        let (since, nics) = (world.vm(vm).wishes.since, world.vm(vm).spec.nics.clone());
+        world.done(change(&world, vm, |nic, _| {
+            (nic.link_down, nic.replug) = (true, true);
+        }));
+        let (known, wanted) = (world.vm(vm), world.vm(vm).wanted().spec.nics);
+        assert_eq!((known.wishes.since, &known.spec.nics), (since, &nics));
+        assert!(wanted[0].link_down && !wanted[0].replug);
+
+        world.migrate(vm, NodeId(2));
+        world.done(change(&world, vm, |nic, _| nic.bridge = "br1".into()));
+        assert_eq!(world.vm(vm).spec.nics, nics);
+        assert_eq!(world.vm(vm).wanted().spec.nics[0].bridge, "br1");
     }
 
     #[test]

@@ -63,6 +63,9 @@ impl ClusterState {
         if self.level >= IDENTITY {
             self.identify(vm, &mut wanted, &asked)?;
         }
+        for nic in &mut wanted.spec.nics {
+            nic.replug = false;
+        }
         self.pin(vm, &mut wanted);
         Ok(wanted)
     }

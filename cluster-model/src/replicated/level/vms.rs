@@ -86,6 +86,7 @@ levels! {
         Whole { token, content } = IMAGES,
         Leave { token, keep } = IMAGES,
         Delete = IMAGES,
+        Retire = BACKED_DISKS,
     }
     struct QemuFacts = DISK_BOOTS {
         qemu, machine_types, cpus, firmwares, tpm, vsock,
@@ -105,6 +106,7 @@ levels! {
         link_down = DEVICE_OPTIONS,
         trunks = LIVE_DEVICE_OPTIONS,
         rate_bytes_s = LIVE_DEVICE_OPTIONS,
+        replug = LIVE_DEVICE_OPTIONS,
     }
     struct DiskLimits = LIVE_DEVICE_OPTIONS {
         iops, read_iops, write_iops, bytes_s, read_bytes_s, write_bytes_s,

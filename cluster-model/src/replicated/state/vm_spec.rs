@@ -49,6 +49,10 @@ pub struct NicSpec {
     /// The highest rate in each direction.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rate_bytes_s: Option<u64>,
+    /// Only in a command: the running monitor cannot change this NIC in place, so the change is left pending, for
+    /// hot-plugging or the next start. `apply` clears the flag.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replug: bool,
 }
 
 impl NicSpec {

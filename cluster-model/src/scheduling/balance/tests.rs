@@ -214,3 +214,28 @@ fn a_balanced_cluster_stays_at_rest() {
         );
     }
 }
+
+#[test]
+fn overcommitted_memory_counts_until_a_host_is_short_of_memory() {
+    let mut world = World::new(2, 1_000);
+    world.settings(|it| {
+        (it.memory_overcommit_percent, it.balance_level) = (200, BalanceLevel::High);
+    });
+    for number in 0..18 {
+        world.running(&format!("v{number}"), 100, NodeId(1));
+    }
+    let planned = plan(&world.state, &Observed::default(), LATER_MS);
+    assert_eq!(planned.nodes[&NodeId(1)].memory, 900, "of 2,000 MiB");
+    assert!(planned.after[&NodeId(1)].memory <= 550);
+    let pressed = NodeLoad {
+        memory_pressure_permille: 1_000,
+        ..NodeLoad::default()
+    };
+    let observed = Observed {
+        nodes: [(NodeId(2), pressed)].into(),
+        ..Observed::default()
+    };
+    let cautious = plan(&world.state, &observed, LATER_MS);
+    assert!(cautious.moves.len() < planned.moves.len());
+    carry_out(&mut world, &planned);
+}

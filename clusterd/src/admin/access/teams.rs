@@ -72,3 +72,45 @@ pub(in crate::admin) fn confine_copy(
     }
     warnings
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::Bearer;
+    use cluster_model::access::Role;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_by_a_team_loses_a_high_cpu_weight() {
+        let spec = |cpu_weight: Option<u32>| -> wire::VmSpec {
+            let compute = Some(wire::Compute {
+                cpu_weight,
+                ..Default::default()
+            });
+            wire::VmSpec {
+                tags: vec!["shop".into()],
+                boot: Some(wire::vm_spec::Boot::Disk(wire::DiskBoot {
+                    compute,
+                    ..Default::default()
+                })),
+                ..Default::default()
+            }
+        };
+        for (scope, weight, expected) in [
+            (Some("shop"), 500, None),
+            (Some("shop"), 50, Some(50)),
+            (None, 500, Some(500)),
+        ] {
+            let who = CallerIdentity::Bearer(Bearer {
+                token: "t".into(),
+                user: Name::new("ann").unwrap(),
+                role: Role::Operator,
+                tags: scope.iter().map(|tag| Name::new(*tag).unwrap()).collect(),
+            });
+            let mut copy = spec(Some(weight));
+            let warnings = confine_copy(&ClusterState::default(), &who, &mut copy);
+            assert_eq!(copy, spec(expected));
+            assert_eq!(warnings.len(), usize::from(expected.is_none()));
+        }
+    }
+}

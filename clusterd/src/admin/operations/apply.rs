@@ -245,7 +245,7 @@ impl OperationsService {
         };
         reply.growth = sizes.iter().map(|(_, growth)| growth.clone()).collect();
         let (spec, disks) = definition;
-        let target = NewVm {
+        let mut target = NewVm {
             name: name.clone(),
             spec,
             disks,
@@ -253,8 +253,9 @@ impl OperationsService {
         };
         let mut changes_definition = true;
         if let Some(vm) = existing {
-            let asked = (&target.spec, &target.disks[..]);
-            self.admin.check_live_devices((&state, vm), asked).await?;
+            self.admin
+                .adapt_to_monitor((&state, vm), &mut target.spec, &target.disks)
+                .await?;
             let next = LogIndex(state.applied.0 + 1);
             let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
             let after = after.map_err(|why| rejected(&state, &why))?;

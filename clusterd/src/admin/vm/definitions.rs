@@ -65,8 +65,8 @@ impl AdminService {
             let current = vm.wanted();
             spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
         }
-        let (spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
-        self.check_live_devices((&state, vm), (&spec, &disks))
+        let (mut spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
+        self.adapt_to_monitor((&state, vm), &mut spec, &disks)
             .await?;
         if request.dry_run {
             let would =

@@ -1,5 +1,5 @@
-//! Converts I/O limits, VLAN trunks and network boot between the API and the replicated state, and refuses live changes
-//! that a VM's monitor would ignore.
+//! Converts I/O limits, VLAN trunks and network boot between the API and the replicated state, and adapts live changes
+//! to a VM's monitor.
 
 use cluster_model::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
 use cluster_model::{ClusterState, DiskSpec, LogIndex, Vm, VmSpec};
@@ -62,31 +62,46 @@ pub(super) fn describe_network_boot(place: NetworkBoot) -> Option<String> {
 }
 
 impl AdminService {
-    /// Refuses a definition whose limits or NIC changes the VM's running monitor is too old to apply.
-    pub(in crate::admin) async fn check_live_devices(
+    /// Has changed NICs replugged unless the VM's monitor is known to change them in place, and refuses the options
+    /// that an old monitor would ignore.
+    pub(in crate::admin) async fn adapt_to_monitor(
         &self,
         (state, vm): (&ClusterState, &Vm),
-        asked: (&VmSpec, &[DiskSpec]),
+        spec: &mut VmSpec,
+        disks: &[DiskSpec],
     ) -> Result<(), Status> {
         let next = LogIndex(state.applied.0 + 1);
         // The proposal reports an invalid definition.
         let (Some(owner), Ok(after)) = (
             vm.pc().and(vm.ownership.owner),
-            state.redefinition(next, vm.id, &vm.name, asked),
+            state.redefinition(next, vm.id, &vm.name, (&*spec, disks)),
         ) else {
             return Ok(());
         };
         let has_limits = (after.reserved_disks()).any(|disk| !disk.limits.is_unlimited());
-        if !has_limits && after.spec.nics == vm.spec.nics {
+        let changes_in_place = after.spec.nics != vm.spec.nics;
+        if !has_limits && !changes_in_place {
             return Ok(());
         }
         let soft = self.backend.soft_of(&[vm.id]).await;
-        match soft.monitor(owner, vm.id) {
-            Some(monitor) if monitor.taps.is_none() => Err(invalid(format!(
-                "the monitor of {} is too old to change limits or NICs in place; migrate or restart the VM first",
-                vm.name
-            ))),
-            _ => Ok(()),
+        let is_current = soft.monitor(owner, vm.id).map(|it| it.taps.is_some());
+        let has_new_options = has_limits
+            || (after.spec.nics.iter())
+                .any(|nic| nic.rate_bytes_s.is_some() || !nic.trunks.is_empty());
+        match (is_current, has_new_options) {
+            (Some(true), _) | (None, true) => {}
+            (Some(false), true) => {
+                return Err(invalid(format!(
+                    "the monitor of {} is too old for limits and trunks; migrate or restart the VM first",
+                    vm.name
+                )));
+            }
+            (Some(false) | None, false) => {
+                for nic in &mut spec.nics {
+                    nic.replug = true;
+                }
+            }
         }
+        Ok(())
     }
 }

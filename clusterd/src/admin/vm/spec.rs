@@ -70,6 +70,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         link_down: nic.link_down(),
         trunks: trunks.next().unwrap_or_default(),
         rate_bytes_s: nic.rate_bytes_s.filter(|rate| *rate != 0),
+        replug: false,
         slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,

@@ -8,7 +8,8 @@ mod tests;
 use cluster_model::access::TAGS_MAX;
 use cluster_model::replicated::limits::CLOUD_INIT_BYTES_MAX;
 use cluster_model::{
-    Boot, ClusterState, DiskSource, DiskSpec, Leftover, Liveness, NicSpec, Node, NodeRole, VmSpec,
+    Boot, ClusterState, DiskSource, DiskSpec, Leftover, Liveness, NicSpec, Node, NodeId, NodeRole,
+    VmSpec,
 };
 use proto::admin as wire;
 use proto::cloud_init::{ssh_keys, user_data};
@@ -92,6 +93,47 @@ fn bad_spec(problem: String) -> Status {
     status(Code::InvalidArgument, "E-SPEC", problem)
 }
 
+/// Refuses to start a VM in huge pages if the node `on`, or else every node, lacks a pool of their size.
+pub(super) fn check_huge_pages(
+    state: &ClusterState,
+    spec: &VmSpec,
+    on: Option<NodeId>,
+) -> Result<(), Status> {
+    let Some(page_mib) = spec.compute().huge_page_mib else {
+        return Ok(());
+    };
+    let has_pool = |node: &Node| {
+        let mut pools = node.facts.huge_pages().by_size().into_iter();
+        pools.any(|(size_mib, total_mib)| size_mib == page_mib && total_mib != 0)
+    };
+    let lack = match on.and_then(|node| state.nodes.get(&node)) {
+        Some(node) if !has_pool(node) => format!("{} has no", node.name),
+        None if !hosts(state).any(has_pool) => "no node has".to_owned(),
+        Some(_) | None => return Ok(()),
+    };
+    let why = format!(
+        "{lack} huge pages of {page_mib} MiB; reserve a pool on the host, or turn off the VM's huge pages"
+    );
+    Err(status(Code::FailedPrecondition, "E-QEMU", why))
+}
+
+/// Refuses a NIC that the NAT network cannot serve, unless the VM had such a NIC `before`.
+fn check_nat(state: &ClusterState, spec: &VmSpec, before: Option<&VmSpec>) -> Result<(), Status> {
+    let unsupported = |spec: &VmSpec| {
+        spec.nics.iter().position(|nic| {
+            let (bridge, vlan) = state.port_of(nic, NodeId::default());
+            bridge == proto::nat::BRIDGE
+                && (spec.boot.pc().is_none() || vlan.is_some() || !nic.trunks.is_empty())
+        })
+    };
+    match (unsupported(spec), before.and_then(unsupported)) {
+        (Some(number), None) => Err(invalid(format!(
+            "nics[{number}]: the NAT network has no VLANs, and needs a VM with firmware"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl AdminService {
     /// Checks that a specification and its new disks are permitted and feasible. Host files that the VM named `before`
     /// are not checked again.
@@ -128,6 +170,7 @@ impl AdminService {
             new.chain(images.clone()),
         )?;
         self.fits_some_node(self.state().new_footprint_mib(spec))?;
+        check_nat(&self.state(), spec, before)?;
         match images.find(|path| !std::path::Path::new(path).is_file()) {
             None => Ok(()),
             Some(path) => Err(status(
@@ -219,6 +262,7 @@ impl AdminService {
         }
         self.check_cpu_flags(spec)?;
         self.has_qemu(spec)?;
+        check_huge_pages(&self.state(), spec, None)?;
         self.has_bridges(spec.nics.iter())
     }
 

@@ -96,3 +96,24 @@ fn an_oversized_field_is_refused_with_its_limit() {
     assert_eq!(error.code(), Code::InvalidArgument);
     assert!(error.message().contains("32 KiB"), "{error}");
 }
+
+#[test]
+fn a_vm_that_could_never_start_is_refused() {
+    let state = ClusterState::default();
+    let spec = |boot: Value| -> VmSpec {
+        let nics = [json!({"bridge": proto::nat::BRIDGE, "mac": "52:54:00:12:34:56"})];
+        let spec =
+            json!({"memory_mib": 64, "vcpus": 1, "priority": 500, "boot": boot, "nics": nics});
+        serde_json::from_value(spec).unwrap()
+    };
+    let built_in = spec(json!({"self-check": {"working_set_mib": 16, "dirty_mib_s": 0}}));
+    assert!(check_nat(&state, &built_in, None).is_err());
+    assert!(check_nat(&state, &built_in, Some(&built_in)).is_ok());
+
+    let mut pc = cluster_model::replicated::state::QemuConfig::default();
+    pc.compute.huge_page_mib = Some(2);
+    let qemu = spec(json!({ "disk": pc }));
+    assert!(check_nat(&state, &qemu, None).is_ok());
+    let refusal = check_huge_pages(&state, &qemu, None).unwrap_err();
+    assert!(refusal.message().contains("no node has huge pages"));
+}
