@@ -18,6 +18,7 @@ import {
 import { toastError } from "../../../ui/toast";
 import { ImageField, useImages } from "../../images/field";
 import { CloudInitFields, NO_CLOUD_INIT } from "../cloud-init-fields";
+import { ComputeFields, computeDraftOf } from "../compute-fields";
 import { NameField, NodeField, useNetworks, useVolumes } from "../fields";
 import { FIRMWARE_NAMES, optionsOf, OS_NAMES } from "../model";
 import "../vm.css";
@@ -47,6 +48,7 @@ function initialDraft(image?: Schema<"ImageView">): Draft {
     ...{ source: iso ? "iso" : "image", image: iso ? "" : (image?.name ?? ""), iso: iso ? image.name : "" },
     ...{ name: "", driverIso: "", os: "linux", firmware: "", cpu: "", memory: "", disks: [], nics: [] },
     ...{ cloudInit: NO_CLOUD_INIT, tags, linked: false, failover: true, start: true, node: "" },
+    compute: computeDraftOf(),
   };
   const { cpu, memory, disk } = suggested(draft);
   return { ...draft, cpu, memory, disks: [{ volume: "", path: "", size: disk, bus: "" }] };
@@ -157,6 +159,11 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
             <NumberField required label="vCPUs" min={1} max={256} {...field("cpu")} />
             <MemoryField required label="Memory" {...field("memory")} />
           </FieldRow>
+          {source !== "test" && (
+            <Advanced title="CPU and memory options">
+              <ComputeFields vcpus={Number(draft.cpu) || 1} {...field("compute")} />
+            </Advanced>
+          )}
         </div>
         <div>
           <DiskList source={source} volumes={volumes} {...field("disks")} value={draft.disks} />

@@ -4,6 +4,7 @@ import { clusterctl } from "../../../lib/command";
 import { MIB } from "../../../lib/format";
 import { parseList, sizeText } from "../../../lib/parse";
 import { type CloudInitDraft, cloudInitFlags, cloudInitOf } from "../cloud-init-fields";
+import { type ComputeDraft, computeFlags, computeOf } from "../compute-fields";
 import { parseDiskBytes, parseMebibytes } from "../model";
 
 export type Source = "image" | "iso" | "kept" | "network" | "test";
@@ -33,6 +34,7 @@ export interface Draft {
   firmware: Schema<"Firmware"> | "";
   cpu: string;
   memory: string;
+  compute: ComputeDraft;
   disks: DiskDraft[];
   nics: NicDraft[];
   cloudInit: CloudInitDraft;
@@ -102,6 +104,7 @@ export function specOf(draft: Draft, imageBytes: number): Schema<"VmSpecInput"> 
     // A blank disk is skipped, and the installed system boots afterwards.
     network_boot: draft.source === "network" ? "last" : undefined,
     cloud_init: cloudInit(draft),
+    compute: Object.keys(computeFlags(draft.compute)).length > 0 ? computeOf(draft.compute) : undefined,
   };
   return { ...common, os_defaults: { except }, boot: { disk } };
 }
@@ -121,6 +124,7 @@ export function commandOf(draft: Draft, imageBytes: number): string {
           os: draft.os !== "linux" && draft.os,
           "network-boot": source === "network" && "last",
           firmware: draft.firmware,
+          ...computeFlags(draft.compute),
         };
   const create = clusterctl("vm create", [name], {
     ...guest,
