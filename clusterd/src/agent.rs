@@ -15,6 +15,7 @@
 mod devices;
 mod disk_owner;
 mod executor;
+mod fill;
 mod handover;
 mod imports;
 mod limits;

@@ -1,4 +1,4 @@
-//! Reads a disk as it was at a snapshot, reverts it, and merges the files of deleted snapshots.
+//! Reads a disk as it was at a snapshot, reverts or fills it, and merges the files of deleted snapshots.
 //!
 //! Each call opens its files and finishes within seconds, so a disk may change owners between calls. The caller supplies the
 //! snapshot's files, and must check that they are still current when it has the reply.
@@ -10,7 +10,7 @@ use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
 use futures::{StreamExt, TryStreamExt};
 use proto::broker as wire;
-use storage_disk::backed::{BackedDisk, BackingFiles};
+use storage_disk::backed::{BackedDisk, BackingFiles, FillProgress};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::Disk;
 use storage_disk::snapshot::{
@@ -26,6 +26,9 @@ use crate::parse::{path, to_status, token, volume};
 
 /// A call works for this long, and then returns its position.
 const WORK_BUDGET: Duration = Duration::from_secs(2);
+
+/// The same for a fill. A start of the VM waits for one such call.
+const FILL_BUDGET: Duration = Duration::from_millis(500);
 
 /// The additional time that a call waits for unresponsive storage.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -73,6 +76,17 @@ async fn open_disk(
     let Some(backed) = backed else {
         return opener.open(path, under).await;
     };
+    let (file, backing) = open_backed(broker, opener, backed, under).await?;
+    let disk = BackedDisk::for_snapshots(file, backing);
+    Ok(Arc::new(disk.map_err(failed)?))
+}
+
+async fn open_backed(
+    broker: (&Store, &Dialer),
+    opener: &Opener<'_>,
+    backed: wire::BackedFile,
+    under: Option<Token>,
+) -> Result<(Arc<dyn Disk>, BackingFiles), Status> {
     let image = images::disk_ref(backed.image.unwrap_or_default())?;
     let image_opener = images::opener(broker, &image);
     let (file, map, image) = tokio::try_join!(
@@ -80,8 +94,33 @@ async fn open_disk(
         opener.open(&backed.map, under),
         images::open(&image_opener, &image),
     )?;
-    let disk = BackedDisk::for_snapshots(file, BackingFiles { image, map });
-    Ok(Arc::new(disk.map_err(failed)?))
+    // The blocks beyond a shorter file would read as zeroes.
+    if image.size_bytes() < backed.image_bytes {
+        let problem = format!("the image of {} is truncated", backed.path);
+        return Err(Status::data_loss(problem));
+    }
+    Ok((file, BackingFiles { image, map }))
+}
+
+/// Copies the next missing blocks of a backed disk from its image.
+async fn fill(
+    broker: (&Store, &Dialer),
+    opener: &Opener<'_>,
+    (backed, under): (wire::BackedFile, Token),
+    offset: u64,
+) -> Result<wire::RevertDiskReply, Status> {
+    let (file, backing) = open_backed(broker, opener, backed, Some(under)).await?;
+    let disk = BackedDisk::new(file, backing).map_err(failed)?;
+    let progress = tokio::select! {
+        progress = disk.fill_alone(offset, FILL_BUDGET) => progress.map_err(failed)?,
+        refused = opener.refused() => return Err(refused),
+        full = opener.is_full() => return Err(full),
+    };
+    let next = match progress {
+        FillProgress::Reached(offset) => Some(offset),
+        FillProgress::Complete => None,
+    };
+    Ok(wire::RevertDiskReply { next })
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
@@ -209,7 +248,8 @@ pub(crate) async fn revert(
     writers: &Writers,
     request: wire::RevertDiskRequest,
 ) -> Result<wire::RevertDiskReply, Status> {
-    if request.disk_bytes == 0 {
+    let to_fill = request.backed.clone().filter(|backed| backed.fill);
+    if request.disk_bytes == 0 && to_fill.is_none() {
         return Err(Status::invalid_argument(
             "the snapshot does not include the disk",
         ));
@@ -218,6 +258,10 @@ pub(crate) async fn revert(
     let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
     let opener = opener.under(lease.clone());
     let under = token(request.token)?;
+    if let Some(backed) = to_fill {
+        let step = fill((store, dialer), &opener, (backed, under), request.offset);
+        return with_timeout(lease.bound(step)).await;
+    }
     with_timeout(lease.bound(async {
         let file = (request.path.as_str(), request.backed.clone());
         let disk = open_disk((store, dialer), &opener, file, Some(under)).await?;

@@ -326,3 +326,45 @@ pub(crate) async fn open_disks_on(
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::VolumeFiles as OtherFiles;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn truncated_image_is_refused() {
+        const MIB: u64 = 1 << 20;
+        let directory = tempfile::tempdir().unwrap();
+        let resize = |path: &str, bytes| {
+            let file = std::fs::File::create(directory.path().join(path)).unwrap();
+            file.set_len(bytes).unwrap();
+        };
+        let described = |path: &str| {
+            json!({
+                "volume": format!("dir:{}", directory.path().display()), "path": path, "cluster_id": "c",
+                "broker_uid": 60000, "fence_class": "none", "size_bytes": MIB,
+            })
+        };
+        let mut disk = described("db.raw");
+        disk["backing"] =
+            json!({"image": {"file": described("image.raw"), "token": 1}, "map": "db.map"});
+        let file = json!({
+            "version": 1, "vm_id": 7, "vm_name": "db", "node_id": 2, "node_uid": 60002, "token": 12,
+            "memory_mib": 64, "vcpus": 1, "disks": [disk], "nics": [],
+            "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 10}},
+        });
+        let spec = ValidatedSpec::new(serde_json::from_value(file).unwrap()).unwrap();
+        resize("db.raw", MIB);
+        resize("db.map", 1 << 16);
+        for (bytes, problem) in [
+            (MIB, None),
+            (MIB / 2, Some("the image of disk 0 is truncated")),
+        ] {
+            resize("image.raw", bytes);
+            let opened = open_disks(&spec, Vec::new(), Vec::new()).await;
+            assert_eq!(opened.err().map(|it| it.to_string()).as_deref(), problem);
+        }
+    }
+}

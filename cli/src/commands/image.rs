@@ -7,17 +7,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{
-    ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView, OperationListRequest,
-    VmListRequest,
-};
+use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
 
 pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
 use self::import::{Source, list, parse_kind};
-use crate::client::{CliError, Connection};
+use crate::Context;
+use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::upload::{self, Checksum, ImageFormat};
-use crate::{Context, operations};
 
 // `Command` is public, so a new variant there would break programs that match on it.
 #[derive(Debug, Subcommand)]
@@ -85,7 +82,7 @@ Examples:
         /// The image's name.
         name: String,
     },
-    /// Delete an image, after running VMs have copied it. An image that other disks still read cannot be deleted.
+    /// Delete an image. VMs created from it are not affected. An image that linked disks share cannot be deleted.
     #[command(alias = "rm")]
     Delete {
         /// The image's name.
@@ -148,9 +145,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 change: c.change(),
                 name: name.clone(),
             };
-            let mut connection = c.connect().await?;
-            await_fills(c, &mut connection, &name).await?;
-            let done = connection.api.image_delete(request).await?;
+            let done = c.connect().await?.api.image_delete(request).await?;
             match c.output {
                 Format::Json => output::json(&done.into_inner())?,
                 Format::Table => output::text(format!("✔ image {name} is being deleted"))?,
@@ -158,36 +153,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Waits for the running VMs that are still copying an image, so that a script can delete it right after it created them.
-async fn await_fills(
-    c: &Context,
-    connection: &mut Connection,
-    image: &str,
-) -> Result<(), CliError> {
-    if c.no_wait || !operations::has_level(connection, 4).await? {
-        return Ok(());
-    }
-    let listed = connection
-        .operations
-        .operation_list(OperationListRequest {});
-    let listed = listed.await?.into_inner().operations;
-    for fill in (listed.into_iter()).filter(|it| it.kind == "fill" && operations::is_open(it)) {
-        let request = VmListRequest {
-            name: fill.vm.clone(),
-            ..VmListRequest::default()
-        };
-        let vms = connection.api.vm_list(request).await?.into_inner().vms;
-        let mut disks = vms
-            .into_iter()
-            .filter_map(|vm| vm.image_disks)
-            .flat_map(|it| it.disks);
-        if disks.any(|disk| disk.image == image) {
-            operations::wait(connection, fill, operations::timeout(c)).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Prints a new image, and how to use it.

@@ -564,7 +564,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::ExportDisks { .. } | Command::EndExport { .. } => Some(Call::VmExport),
         Command::Image { change, .. } => match change {
             ImageChange::Begin { .. } => Some(Call::ImagePut),
-            ImageChange::Delete => Some(Call::ImageDelete),
+            ImageChange::Delete | ImageChange::Retire => Some(Call::ImageDelete),
             ImageChange::Whole { .. } | ImageChange::Leave { .. } => None,
         },
         Command::AbortMigration { .. } => Some(Call::MigrationCancel),

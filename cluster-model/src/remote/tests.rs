@@ -385,3 +385,59 @@ fn volume_keeps_its_address_while_a_vm_arrives() {
     serve(&mut scene.b, "a", &Request::Decided { key, decision });
     scene.b.done(scene.b.relocation(local));
 }
+
+#[test]
+fn move_waits_for_a_fill_and_refuses_a_linked_disk() {
+    use crate::operations::control::Controller;
+    use crate::operations::{OperationCommand, Report};
+    use crate::replicated::command::Command;
+    use crate::replicated::state::Backing;
+
+    let Scene { mut a, web, .. } = scene();
+    let target = Target {
+        cluster: "b".into(),
+        ..Target::default()
+    };
+    let export = RemoteCommand::Export {
+        vm: web,
+        target,
+        options: MigrationOptions::default(),
+        cause: MigrationCause::Asked,
+    };
+    let back = |world: &mut World, linked| {
+        world.state.vms.get_mut(&web).unwrap().disks[0].backing = Some(Box::new(Backing {
+            image: name("base"),
+            image_bytes: 1 << 20,
+            digest: "0123456789abcdef".into(),
+            linked,
+        }));
+        world.state.vms.reindex();
+    };
+    let control = |world: &mut World| {
+        for _ in 0..3 {
+            for command in Controller::default().look(&world.state, &Default::default(), 0, 0) {
+                world.done(command);
+            }
+        }
+    };
+    back(&mut a, true);
+    let refused = a.refused(export.clone().into());
+    assert!(refused.to_string().contains("is linked"), "{refused}");
+
+    back(&mut a, false);
+    a.done(export.into());
+    control(&mut a);
+    assert!(protocol::requests(&a.state).is_empty());
+    let fill = a.state.fill_of(web).expect("an open fill");
+    let report = OperationCommand::Report {
+        id: fill.id,
+        attempt: fill.attempt,
+        report: Report::Filled {
+            disk: a.vm(web).disks[0].id,
+            token: a.token(web),
+        },
+    };
+    a.done(Command::Operation(Box::new(report)));
+    control(&mut a);
+    assert_eq!(protocol::requests(&a.state).len(), 1);
+}

@@ -51,7 +51,10 @@ pub fn not_found(state: &ClusterState, kind: &str, name: &str) -> Status {
 
 fn known(state: &ClusterState, kind: &str) -> Vec<String> {
     match kind {
-        "image" => state.images.keys().map(ToString::to_string).collect(),
+        "image" => (state.images.iter())
+            .filter(|(name, image)| !image.is_retired(name))
+            .map(|(name, _)| name.to_string())
+            .collect(),
         "node" => state
             .nodes
             .values()

@@ -49,6 +49,7 @@ pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ende
         building: None,
         san,
         asked_ready: None,
+        skips_fill: false,
     };
     let mut answer = Answer::Begin;
     loop {
@@ -102,6 +103,8 @@ pub(super) struct Executor {
     building: Option<JoinHandle<Result<Monitor, StepError>>>,
     /// Set while the flow polls a migration's destination.
     pub(super) asked_ready: Option<ReadinessTimer>,
+    /// Set if the settle time before a fill was cut short, so that the fill must not write.
+    pub(super) skips_fill: bool,
 }
 
 impl Executor {
@@ -144,6 +147,9 @@ impl Executor {
                         failpoint::reach("agent.before_grow").await?;
                         broker.grow_disks(&self.state, &vm, token).await?;
                     }
+                    None if incoming.is_none() && vm.preparation_fills() => {
+                        self.fill_stopped(vm.id, token).await?;
+                    }
                     _ => broker.create_disks(&self.state, &vm, token).await?,
                 }
             }
@@ -168,7 +174,9 @@ impl Executor {
                         );
                     }
                 }
-                tokio::time::sleep(Duration::from_nanos(ns)).await;
+                let waited = self.wait_unless_fill_ends(act, Duration::from_nanos(ns));
+                let is_complete = waited.await;
+                self.skips_fill |= !is_complete;
             }
             Step::VerifyAndCommit { vm, token } => {
                 let (vm, broker) = (self.received(vm, None)?, &context.host.broker);
@@ -325,7 +333,7 @@ impl Executor {
     }
 
     /// Arms the watchdog for the broker's writes to a VM's files, if they are in a shared directory.
-    async fn begin_writing(
+    pub(super) async fn begin_writing(
         &self,
         vm: &Vm,
         deadline_ns: u64,

@@ -17,7 +17,7 @@ fn next_disk(state: &ClusterState, vm: VmId, me: NodeId) -> Option<(Disk, Token)
     let vm = state.vms.get(&vm)?;
     let runs_here = vm.ownership.owner == Some(me) && vm.ownership.activated;
     let (disk, _) = vm.unfilled_disks().next()?;
-    let may_fill = runs_here && state.open_migration(vm.id).is_none();
+    let may_fill = runs_here && !state.migration_pauses_fill(vm.id);
     may_fill.then(|| (disk.clone(), vm.ownership.token))
 }
 

@@ -33,7 +33,7 @@ use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     ProbeError, RekeyError, StorageRoutes, check_range,
 };
-use crate::snapshot::status;
+use crate::snapshot::{BLOCK_BYTES, status};
 
 /// The files that complete a disk's own file.
 #[derive(Debug)]
@@ -154,6 +154,18 @@ impl BackedDisk {
     pub async fn fill(&self, budget: Duration) -> Result<FillProgress, DiskError> {
         let inner = self.inner.clone();
         detached(async move { inner.fill(Instant::now() + budget).await }).await
+    }
+
+    /// Like [`BackedDisk::fill`], for a disk that nothing else uses. Continues from an offset that an earlier step has
+    /// reached, and stops copying when the future is dropped.
+    pub async fn fill_alone(
+        self,
+        offset: u64,
+        budget: Duration,
+    ) -> Result<FillProgress, DiskError> {
+        self.allow_fill();
+        *self.inner.next_block.lock().await = offset / BLOCK_BYTES;
+        self.inner.fill(Instant::now() + budget).await
     }
 
     /// Applies a change to blocks of which some may be missing.

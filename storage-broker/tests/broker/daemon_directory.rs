@@ -343,6 +343,57 @@ async fn a_revert_writes_nothing_after_its_deadline() {
 }
 
 #[tokio::test]
+async fn backed_disk_is_filled_unless_its_image_is_truncated() {
+    let mut fixture = adopted().await;
+    for (path, bytes) in [("d.raw", MIB), ("d.map", 1 << 16), ("image.raw", MIB)] {
+        let created = fixture.daemon.create(&fixture.url, path, bytes, 1).await;
+        created.unwrap();
+    }
+    let backed = wire::BackedFile {
+        path: "d.raw".into(),
+        map: "d.map".into(),
+        image: Some(wire::OpenedDisk {
+            file: Some(file(&fixture.url, "image.raw")),
+            uid: 0,
+            token: 1,
+        }),
+        image_bytes: MIB,
+        fill: false,
+    };
+    let read = wire::ReadDiskRequest {
+        volume: Some(volume(&fixture.url)),
+        backed: Some(backed.clone()),
+        disk_bytes: MIB,
+        ..Default::default()
+    };
+    let (image, contents) = (
+        fixture.directory.path().join("image.raw"),
+        vec![7; MIB as usize],
+    );
+    std::fs::write(&image, &contents[..1 << 19]).unwrap();
+    let refused = fixture.daemon.client.read_disk(read).await.unwrap_err();
+    assert_eq!(refused.code(), Code::DataLoss, "{refused}");
+
+    std::fs::write(&image, &contents).unwrap();
+    let mut next = Some(0);
+    while let Some(offset) = next {
+        let request = wire::RevertDiskRequest {
+            volume: Some(volume(&fixture.url)),
+            backed: Some(wire::BackedFile {
+                fill: true,
+                ..backed.clone()
+            }),
+            token: 1,
+            offset,
+            ..Default::default()
+        };
+        let filled = fixture.daemon.client.revert_disk(request).await;
+        next = filled.unwrap().into_inner().next;
+    }
+    assert!(std::fs::read(fixture.directory.path().join("d.raw")).unwrap() == contents);
+}
+
+#[tokio::test]
 async fn reading_a_sparse_disk_skips_holes() {
     let mut fixture = adopted().await;
     let disk_bytes = 4 << 40;

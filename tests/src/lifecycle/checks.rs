@@ -267,6 +267,8 @@ impl World {
                     match text(file, "state") {
                         "disk" => files_by_vm.entry(owner.to_owned()).or_insert(Vec::new()).push(text(file, "path").to_owned()),
                         "image" if is_image => {}
+                        // A deleted image remains for its unfilled disks.
+                        "image" if views.iter().flat_map(|view| items(&view["image_disks"], "disks")).any(|disk| text(disk, "image") == owner) => {}
                         _ => bail!("leaked on {volume}: {file}"),
                     }
                 }

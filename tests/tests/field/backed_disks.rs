@@ -82,12 +82,14 @@ impl Site {
         Ok(())
     }
 
-    async fn wait_until_maps_are_gone(&self) -> anyhow::Result<()> {
+    async fn wait_until_backing_files_are_gone(&self) -> anyhow::Result<()> {
         let are_gone = async || {
             let files = self.cluster.does("volume files vol-a").await?;
-            Ok((!files.contains(".fill")).then_some(()))
+            Ok((!files.contains(".fill") && !files.contains("image-base")).then_some(()))
         };
-        self.cluster.wait("the maps to be deleted", are_gone).await
+        self.cluster
+            .wait("the deletion of the image and maps", are_gone)
+            .await
     }
 }
 
@@ -98,10 +100,11 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
     };
     site.arm("fill.before_step=hold")?;
     let cluster = &site.cluster;
-    cluster
-        .does(&format!("vm create web {CREATE} --no-start"))
-        .await?;
-    cluster.does("vm start web --on n2").await?;
+    cluster.does(&format!("vm create web {CREATE}")).await?;
+    if cluster.vm("web").await?.node == "n3" {
+        site.counts("web").await?;
+        cluster.migrate("web", "n2").await?;
+    }
     site.counts("web").await?;
     ensure!(!site.is_complete("web").await?, "the image was copied");
     let is_listed = async || {
@@ -114,8 +117,12 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
         shown.contains("disk 0 is being filled from base"),
         "{shown}"
     );
-    let at_once = "-y image delete base --no-wait";
-    cluster.refuses(at_once, "VM web").await?;
+    cluster.does("-y image delete base").await?;
+    let images = cluster.does("image list").await?;
+    ensure!(
+        !images.contains("base") && !images.contains("deleted"),
+        "{images}"
+    );
 
     cluster.migrate("web", "n3").await?;
     site.counts("web").await?;
@@ -131,9 +138,28 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
 
     site.arm("")?;
     site.wait_until_filled("web").await?;
-    cluster.does("-y image delete base").await?;
-    site.wait_until_maps_are_gone().await?;
+    site.wait_until_backing_files_are_gone().await?;
     site.counts("web").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disks_of_stopped_vms_are_filled() -> anyhow::Result<()> {
+    let Some(site) = Site::start("backed_disks", 1).await? else {
+        return Ok(());
+    };
+    // This holds only the fills of running VMs.
+    site.arm("fill.before_step=hold")?;
+    let cluster = &site.cluster;
+    let create = format!("vm create idle {CREATE} --no-start");
+    cluster.does(&create).await?;
+    ensure!(cluster.vm("idle").await?.image_disks.is_none());
+    ensure_data!(site.is_complete("idle").await?);
+
+    cluster.does(&format!("vm create web {CREATE}")).await?;
+    cluster.does("-y image delete base").await?;
+    cluster.does("vm stop web --force").await?;
+    site.wait_until_filled("web").await?;
+    site.wait_until_backing_files_are_gone().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,7 +193,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
     cluster.does("vm unlink web").await?;
     ensure_data!(fs::read(site.file("web").await?)? == site.expected);
     cluster.does("-y image delete base").await?;
-    site.wait_until_maps_are_gone().await
+    site.wait_until_backing_files_are_gone().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

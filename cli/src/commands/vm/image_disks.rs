@@ -41,7 +41,9 @@ fn sentence(vm: &VmView, all: &ImageDisks, disk: &ImageDisk) -> String {
             let (percent, operation) = (percent.unwrap_or(0), &all.operation);
             format!("disk {number} is being filled from {image}: {percent} % ({operation})")
         }
-        _ if vm.node.is_empty() => format!("disk {number} is filled from {image} once the VM runs"),
+        _ if vm.node.is_empty() && vm.preparing.is_empty() => {
+            format!("disk {number} is filled from {image} once the VM runs")
+        }
         _ => format!("disk {number} is being filled from {image}"),
     }
 }
@@ -62,7 +64,10 @@ pub(super) fn describe(vm: &VmView) -> Vec<String> {
 
 /// Explains a long wait for the disks.
 pub(super) fn note_copies(vm: &VmView) {
-    for line in lines(vm, |state| state == "copying") {
+    let fills = !vm.preparing.is_empty();
+    for line in lines(vm, |state| {
+        state == "copying" || (fills && state == "filling")
+    }) {
         eprintln!("note: {line}");
     }
 }

@@ -165,7 +165,9 @@ fn rule(command: &Command) -> Rule {
         },
         Command::Image { change, .. } => match change {
             ImageChange::Whole { .. } | ImageChange::Leave { .. } => Rule::Own,
-            ImageChange::Begin { .. } | ImageChange::Delete => Rule::Cluster(Role::Operator),
+            ImageChange::Begin { .. } | ImageChange::Delete | ImageChange::Retire => {
+                Rule::Cluster(Role::Operator)
+            }
         },
         Command::Conditional(command) => rule(&command.unconditional()),
         Command::CreateVm { .. }

@@ -1,4 +1,4 @@
-//! Decides this node's actions for the stopped VMs whose disk files it creates or grows.
+//! Decides this node's actions for the stopped VMs whose disk files it creates, grows or fills.
 //!
 //! A preparation takes the actions of a start, for a VM without an owner: `Rekey` obtains a fencing token, `Start` uses
 //! it once, and `Release` gives up a token that may have been used.
@@ -20,7 +20,8 @@ pub(super) fn next_acts(state: &ClusterState, view: &NodeView) -> impl Iterator<
     mine.sort_by_key(|vm| !has_begun(vm));
     let (mut copies, mut others) = (0, 0);
     mine.retain(|vm| {
-        let (count, max) = match vm.disks.iter().any(|disk| disk.image.is_some()) {
+        let is_copy = vm.preparation_fills() || vm.disks.iter().any(|disk| disk.image.is_some());
+        let (count, max) = match is_copy {
             true => (&mut copies, COPIES_MAX),
             false => (&mut others, OTHERS_MAX),
         };

@@ -1,7 +1,7 @@
-//! Lists the operations that create or grow the disk files of a stopped VM.
+//! Lists the operations that create, grow or fill the disk files of a stopped VM.
 //!
-//! One attempt does either. Growing needs the claim, the settle time and the confirmation of a start, because a late
-//! resize call of an earlier attempt would truncate the file.
+//! One attempt does one of these. Growing and filling need the claim, the settle time and the confirmation of a start: a
+//! late resize call of an earlier attempt would truncate the file, and the last owner may still be writing the block map.
 
 use super::program::{Op, propose};
 use super::{Failure, Flow};
@@ -26,7 +26,8 @@ impl Flow {
     pub(super) fn preparation_program(&self, act: &Act) -> Option<Vec<Op>> {
         let vm = self.prepared_by(act)?;
         let (node, expects) = (self.me, vm.ownership.token);
-        let grows = vm.growth().is_some();
+        let fills = vm.preparation_fills();
+        let claims = fills || vm.growth().is_some();
         let finish = |disks| {
             self.report(PreparationStep::Finish {
                 node,
@@ -37,10 +38,13 @@ impl Flow {
         let mut ops = vec![Op::EnsureBroker];
         match *act {
             Act::Rekey { .. } => {
-                ops.extend(grows.then_some(Op::LookAtDisks));
+                ops.extend(claims.then_some(Op::LookAtDisks));
                 ops.push(Op::BeginPreparation(expects));
             }
-            Act::Start { token, settle, .. } if grows => {
+            Act::Start { .. } if fills && !self.state.may_continue_fill(vm) => {
+                ops = vec![finish(Vec::new())];
+            }
+            Act::Start { token, settle, .. } if claims => {
                 ops.push(Op::Claim(token, None));
                 ops.extend(self.settle(token, settle));
                 let sizes = vm.disks.iter().filter_map(|it| Some((it.id, it.grows_to?)));
@@ -94,7 +98,7 @@ impl Flow {
     }
 }
 
-/// Creates or grows the files, after a quorum has confirmed that the token is current.
+/// Creates, grows or fills the files, after a quorum has confirmed that the token is current.
 fn confirmed_call(token: Token) -> [Op; 3] {
     [
         Op::Confirm,

@@ -38,10 +38,10 @@ impl ControlPass<'_> {
             if vm.desired == Desired::Running && vm.held.is_none() && waited_ms < RESTART_WAIT_MS {
                 return Next::Wait;
             }
-            let reason = "the VM has stopped; the fill continues at its next start";
+            let reason = "the VM has stopped; the fill continues without an operation";
             return Next::End(Ending::Cancelled(reason.into()));
         };
-        if !vm.ownership.activated || self.state.open_migration(vm.id).is_some() {
+        if !vm.ownership.activated || self.state.migration_pauses_fill(vm.id) {
             return Next::Turn;
         }
         if operation.runner == Some(owner) {

@@ -5,9 +5,10 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use super::Entry;
 use super::specs::{bad, file_name_is_plain};
 use crate::feature_levels::BACKED_DISKS;
-use crate::ids::{Name, Token, VolumeId};
+use crate::ids::{DiskId, Name, Token, VmId, VolumeId};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
     Backing, Bus, ClusterState, DiskSource, DiskSpec, ImageKind, Leftover, VmSpec, Volume,
@@ -110,8 +111,26 @@ impl ClusterState {
         }
     }
 
+    /// Makes a filled disk independent of its image, and schedules its map for deletion.
+    pub(super) fn forget_backing(
+        &mut self,
+        entry: &Entry<'_>,
+        vm: VmId,
+        disk: DiskId,
+    ) -> Result<(), Rejection> {
+        let known = self.vm_mut(vm)?;
+        let of = known.name.to_string();
+        let filled = known.disks.iter_mut().find(|it| it.id == disk);
+        let filled = filled.and_then(|it| Some((it.backing.take()?, it.clone())));
+        if let Some((backing, disk)) = filled {
+            let file = (disk.volume, disk.path.as_str(), disk.since);
+            self.leave_map(file, &backing, (of, entry.at_ms));
+        }
+        Ok(())
+    }
+
     /// Schedules the map of the disk file `path` for deletion.
-    pub(super) fn leave_map(
+    fn leave_map(
         &mut self,
         (volume, path, since): (VolumeId, &str, Token),
         backing: &Backing,
@@ -173,10 +192,15 @@ impl ClusterState {
         }
     }
 
-    /// Explains why an image cannot be deleted, if disks still need its blocks.
-    pub(super) fn image_backs_disks(&self, name: &Name) -> Option<String> {
+    /// Explains why an image cannot be deleted, if adopted disks, or others that `counts` selects, need its blocks.
+    pub(super) fn image_backs_disks(
+        &self,
+        name: &Name,
+        counts: fn(&Backing) -> bool,
+    ) -> Option<String> {
         let own = Backing::of(name, self.images.get(name)?, false)?;
-        let is_it = |backing: Option<&Backing>| backing.is_some_and(|it| it.image == *name);
+        let is_it =
+            |backing: Option<&Backing>| backing.is_some_and(|it| it.image == *name && counts(it));
         let mut users = Vec::new();
         for vm in self.vms.values() {
             let mut moved = vm.left_behind.iter().filter(|file| file.keep);

@@ -218,6 +218,7 @@ impl ClusterState {
         }
         if let Some(gone) = self.leftovers.remove(&key) {
             self.leave_map_of(&gone, entry.at_ms);
+            self.release_retired_images(entry);
             self.note(
                 entry,
                 Severity::Info,

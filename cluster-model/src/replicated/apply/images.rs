@@ -6,6 +6,8 @@
 //!               └ imported as a disk ─► file kept until a VM attaches it
 //! ```
 
+mod retired;
+
 use super::{Applied, Entry, name_taken};
 use crate::ids::{Name, NodeId, Token, VolumeId};
 use crate::replicated::event::{Object, Severity};
@@ -62,6 +64,7 @@ impl ClusterState {
                 self.leave_image(entry, name, *keep)
             }
             ImageChange::Delete => self.delete_image(entry, name),
+            ImageChange::Retire => self.retire_image(entry, name),
         }
     }
 
@@ -187,9 +190,21 @@ impl ClusterState {
     }
 
     fn delete_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
-        if let Some(why) = self.image_backs_disks(name) {
+        if let Some(why) = self.image_backs_disks(name, |_| true) {
             return bad(why);
         }
+        self.check_no_vm_names_image(name)?;
+        let volume = match self.images.get(name) {
+            Some(known) => known.volume,
+            None => return self.give_up_disk(name),
+        };
+        self.leave_image(entry, name, false)?;
+        self.note_image_deleted(entry, name, volume);
+        Ok(Outcome::Nothing)
+    }
+
+    /// Refuses an image that a VM has yet to create a disk from, or uses as a CD or as firmware.
+    fn check_no_vm_names_image(&self, name: &Name) -> Result<(), Rejection> {
         if let Some(vm) = self.to_be_filled_from(name) {
             return bad(text!(ImageNeededByDisk, vm = vm.name, name));
         }
@@ -200,16 +215,14 @@ impl ClusterState {
         if let Some(vm) = self.vms.values().find(reads_it) {
             return bad(text!(ImageInUse, vm = vm.name, name));
         }
-        let volume = match self.images.get(name) {
-            Some(known) => known.volume,
-            None => return self.give_up_disk(name),
-        };
-        self.leave_image(entry, name, false)?;
+        Ok(())
+    }
+
+    fn note_image_deleted(&mut self, entry: &mut Entry<'_>, name: &Name, volume: VolumeId) {
         let detail = text!(ImageOnVolume, name, volume = self.volume_label(volume));
         let objects = vec![Object::Volume(volume)];
         let kind = "image.deleted";
         self.note(entry, Severity::Info, objects, kind, detail, None);
-        Ok(Outcome::Nothing)
     }
 
     /// Schedules an imported disk that no VM took for deletion.
@@ -234,7 +247,8 @@ impl ClusterState {
     /// Checks that the image can fill a disk of this size.
     pub(super) fn image_for(&self, name: &str, disk_bytes: u64) -> Result<(), String> {
         let known = Name::new(name).ok();
-        let known = known.and_then(|name| self.images.get(&name));
+        let known =
+            known.and_then(|name| self.images.get(&name).filter(|it| !it.is_retired(&name)));
         match known {
             None => Err(text!(UnknownDiskImage, name)),
             Some(known) if known.content.is_none() => Err(text!(ImageBeingImported, name)),

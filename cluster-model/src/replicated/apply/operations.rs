@@ -74,6 +74,8 @@ impl ClusterState {
                 }
                 // The leader would otherwise open the next fill at once.
                 if let Task::Fill { vm } = operation.task {
+                    // A queued move to another cluster would wait forever for a linked disk.
+                    self.check_unlocked(vm)?;
                     self.set_linked(vm, true);
                 }
                 let reason = text!(CancelledBy, actor = entry.recorded_actor());

@@ -1,4 +1,4 @@
-//! Applies the steps of a *preparation*, which creates or grows the disk files of a stopped VM.
+//! Applies the steps of a *preparation*, which creates, grows or fills the disk files of a stopped VM.
 //!
 //! ```text
 //!  due ─► Begin: a new token ─► the node creates or grows the files ─┬► Finish
@@ -50,10 +50,11 @@ impl Vm {
         };
     }
 
-    /// Voids the attempt in progress. Returns whether one of its resize calls may still be in flight.
+    /// Voids the attempt in progress. Returns whether one of its resize calls or copies may still be in flight.
     pub(super) fn interrupt_preparation(&mut self) -> bool {
         let grows = self.disks_made() && self.disks.iter().any(|disk| disk.grows_to.is_some());
-        self.preparation.runner.take().is_some() && grows
+        let fills = self.unfilled_disks().next().is_some();
+        self.preparation.runner.take().is_some() && (grows || fills)
     }
 }
 
@@ -94,6 +95,19 @@ impl ClusterState {
             } => {
                 self.check_preparer(vm, node, expects)?;
                 self.finish_preparation(entry, vm, node, disks)
+            }
+            PreparationStep::Filled {
+                node,
+                expects,
+                disk,
+            } => {
+                self.check_preparer(vm, node, expects)?;
+                let known = self.vm(vm)?;
+                if known.preparation.runner != Some(node) {
+                    return Err(stale(known, text!(ExpectedOwner, node, token = expects)));
+                }
+                self.forget_backing(entry, vm, disk)?;
+                Ok(Outcome::Nothing)
             }
             PreparationStep::Abandon {
                 node,
@@ -170,7 +184,8 @@ impl ClusterState {
         }
         known.preparation.runner = None;
         known.request_preparation();
-        if !known.has_unprepared_disks() {
+        let is_paused_fill = files.is_empty() && known.preparation_fills();
+        if !known.has_unprepared_disks() && !is_paused_fill {
             let detail = text!(DisksPrepared, name = known.name, node_name);
             let (severity, objects) = (Severity::Info, vec![Object::Vm(vm)]);
             self.note(entry, severity, objects, "vm.prepared", detail, None);

@@ -166,6 +166,15 @@ impl ClusterState {
                 desired: Desired::Stopped,
                 ..
             } if self.remotes.import_of(*vm).is_none() => return Ok(()),
+            // A queued move waits for the fill.
+            Command::Prepare { vm, .. }
+                if self.is_export_queued(*vm)
+                    && self.vm(*vm).is_ok_and(|known| {
+                        known.preparation_fills() || known.preparation.runner.is_some()
+                    }) =>
+            {
+                return Ok(());
+            }
             Command::ChangeVm { vm, .. }
             | Command::DefineVm { vm, .. }
             | Command::DeleteVm { vm, .. }

@@ -212,6 +212,7 @@ impl ClusterState {
         self.accounts.remove(&volume);
         self.remotes.shares.remove(&volume);
         let mut left = self.forget_files_on(volume).unwrap_or_default();
+        self.release_retired_images(entry);
         if self.settings.backup_volume == name.as_str() {
             self.settings.backup_volume.clear();
             left.push_str(text!(BackupVolumeRemoved));

@@ -22,6 +22,12 @@ pub enum PreparationStep {
         expects: Token,
         disks: Vec<(DiskId, u64)>,
     },
+    /// Records that the attempt has copied the rest of the disk's image, and closed its block map.
+    Filled {
+        node: NodeId,
+        expects: Token,
+        disk: DiskId,
+    },
     /// Ends the attempt without a result. One that was only interrupted has no `failure`.
     Abandon {
         node: NodeId,
@@ -37,6 +43,7 @@ impl PreparationStep {
             PreparationStep::Request => None,
             PreparationStep::Begin { node, .. }
             | PreparationStep::Finish { node, .. }
+            | PreparationStep::Filled { node, .. }
             | PreparationStep::Abandon { node, .. } => Some(*node),
         }
     }

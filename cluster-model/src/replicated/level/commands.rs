@@ -109,6 +109,7 @@ levels! {
         Request = PREPARED_DISKS,
         Begin { node, expects, above } = PREPARED_DISKS,
         Finish { node, expects, disks } = PREPARED_DISKS,
+        Filled { node, expects, disk } = BACKED_DISKS,
         Abandon { node, expects, failure } = PREPARED_DISKS,
     }
     enum LunStep {

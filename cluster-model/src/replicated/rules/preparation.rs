@@ -1,4 +1,4 @@
-//! Decides whether a stopped VM's disk files can be created or grown now, and by which node.
+//! Decides whether a stopped VM's disk files can be created, grown or filled now, and by which node.
 
 use crate::feature_levels::PREPARED_DISKS;
 use crate::ids::{Name, NodeId};
@@ -8,10 +8,10 @@ use crate::replicated::state::{
 };
 use crate::text::text;
 
-/// The state of a stopped VM whose disk files are missing or too small.
+/// The state of a stopped VM whose disk files are missing, too small or unfilled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreparationStatus {
-    /// This node creates or grows the files, or is about to.
+    /// This node creates, grows or fills the files, or is about to.
     Running(NodeId),
     /// The preparation waits for something that ends by itself.
     Waiting(String),
@@ -42,7 +42,7 @@ impl ClusterState {
         if let Some(runner) = self.preparation_runner(vm) {
             return Some(Running(runner));
         }
-        if self.level < PREPARED_DISKS || !vm.needs_preparation() {
+        if self.level < PREPARED_DISKS || !vm.is_preparation_due() {
             return None;
         }
         let name = &vm.name;
@@ -70,6 +70,8 @@ impl ClusterState {
         Some(if let Some(volume) = vm.unchecked_volumes().next() {
             let volume = self.volume_label(volume);
             Waiting(text!(RecordUnchecked, vm = name, volume))
+        } else if vm.preparation_fills() {
+            self.fill_obstacle(vm).map_or(Running(node.id), Waiting)
         } else if is_moving {
             Waiting(text!(PreparationAwaitsMove, name))
         } else if vm.disks_made() && !vm.snapshots_are_settled() {
@@ -77,6 +79,30 @@ impl ClusterState {
         } else {
             Running(node.id)
         })
+    }
+
+    /// Explains why the fill of a stopped VM must wait. It can take minutes, so all other work comes first.
+    fn fill_obstacle(&self, vm: &Vm) -> Option<String> {
+        let name = &vm.name;
+        let is_moving =
+            self.locked_by_remote(vm.id).is_some() || self.open_migration(vm.id).is_some();
+        if is_moving && !self.is_export_queued(vm.id) {
+            Some(text!(PreparationAwaitsMove, name))
+        } else if self.open_operations().any(|it| it.task.vm() == Some(vm.id)) {
+            Some(text!(FillAwaitsOperation, name))
+        } else if vm.snapshots.iter().any(|it| it.deleted) {
+            Some(text!(PreparationAwaitsSnapshots, name))
+        } else {
+            None
+        }
+    }
+
+    /// Whether the attempt that began with this record may take another step of its fill. Any change ends the attempt,
+    /// so a start waits for one step at most.
+    pub fn may_continue_fill(&self, vm: &Vm) -> bool {
+        self.vms.get(&vm.id) == Some(vm)
+            && vm.is_preparation_due()
+            && self.fill_obstacle(vm).is_none()
     }
 
     /// The node that prepares the VM's disks, or should begin to.

@@ -62,7 +62,10 @@ pub enum ImageChange {
         /// Whether to keep the file for use as a disk.
         keep: bool,
     },
+    /// Deletes an image that no disk reads.
     Delete,
+    /// Like `Delete`, but an image that only unfilled disks read is hidden, and deleted after the last of them is filled.
+    Retire,
 }
 
 impl ImageChange {
@@ -70,7 +73,7 @@ impl ImageChange {
     pub fn is_carriers(&self) -> bool {
         match self {
             ImageChange::Whole { .. } | ImageChange::Leave { .. } => true,
-            ImageChange::Begin { .. } | ImageChange::Delete => false,
+            ImageChange::Begin { .. } | ImageChange::Delete | ImageChange::Retire => false,
         }
     }
 }

@@ -34,4 +34,16 @@ impl Vm {
             && self.ownership.owner.is_none()
             && self.has_unprepared_disks()
     }
+
+    /// Whether an attempt of a preparation would fill a disk. Creating and growing files come first.
+    pub fn preparation_fills(&self) -> bool {
+        self.ownership.owner.is_none()
+            && !self.has_unprepared_disks()
+            && self.unfilled_disks().next().is_some()
+    }
+
+    /// Whether the VM is stopped, and has disks to create, grow or fill.
+    pub(crate) fn is_preparation_due(&self) -> bool {
+        self.needs_preparation() || (self.desired == Desired::Stopped && self.preparation_fills())
+    }
 }

@@ -75,7 +75,7 @@ messages! {
         "{path} is incomplete without the image whose checksum begins with {digest}; import that image first"
     FileIsBlockMap(path, disk) "{path} is the block map of {disk}, and is deleted with that disk"
     ImageBacksDisks(name, users)
-        "image {name} holds data of linked or unfilled disks: {users}; unlink or delete them first"
+        "image {name} holds data of linked disks: {users}; unlink or delete them first"
     BackedVm(vm) "VM {vm}"
     BackedKeptFile(path, volume) "{path} (kept on {volume})"
     BackedTrashedFile(path, volume) "{path} (in the trash of {volume})"
@@ -83,7 +83,9 @@ messages! {
     NoBackedDisk(vm) "no disk of {vm} depends on an image"
     FillNeedsRunningVm(vm) "{vm} is stopped; start it, or move its disks to one volume"
     BackedDiskCannotLeave(name, image)
-        "a disk of {name} still depends on image {image}; unlink it, or wait until it is filled"
+        "a disk of {name} is linked to image {image}; unlink it first"
+    BusyFilling "copying its image into its disks"
+    FillAwaitsOperation(name) "another operation on {name} has not ended"
 
     // apply/images.rs
     LimitImages "images in the cluster"

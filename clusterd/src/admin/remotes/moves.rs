@@ -118,7 +118,14 @@ impl RemotesService {
             epoch: state.remotes.epoch,
             migration: MigrationId(state.applied.0 + 1),
         };
-        let offer = state.offer(vm.id, key, target, options);
+        let offer = match state.after_fill(vm.id) {
+            Some(filled) => {
+                let warning = "the move starts after the disks have been filled from their images";
+                plan.warnings.push(warning.to_owned());
+                filled.offer(vm.id, key, target, options)
+            }
+            None => state.offer(vm.id, key, target, options),
+        };
         let offer = offer.map_err(|rejection| MoveError::Rejected(rejection.in_words(state)))?;
         if let Some(owner) = vm.ownership.owner
             && vm.pc().is_some()

@@ -84,6 +84,7 @@ impl AdminService {
         let images = state.images.iter();
         Ok(ImageListReply {
             images: images
+                .filter(|(name, image)| !image.is_retired(name))
                 .map(|(name, image)| view(&state, name, image))
                 .collect(),
         })
@@ -97,7 +98,7 @@ impl AdminService {
         let change = parse_change(principal, request.change)?;
         let command = Command::Image {
             name: name(&request.name)?,
-            change: ImageChange::Delete,
+            change: self.cluster_state()?.image_deletion(),
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })

@@ -1,6 +1,7 @@
 //! API calls for volumes and storage leases.
 
 mod address;
+mod block_maps;
 mod definition_files;
 mod luns;
 pub(in crate::admin) mod maintenance;
@@ -466,19 +467,7 @@ impl AdminService {
             );
             return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
         }
-        let is_its_map = |file: &&ListedDisk| {
-            split_map_path(&file.path).is_some_and(|(disk, _)| disk == request.path)
-                && state.is_unknown_file(volume.id, &request.path)
-                && state.is_unknown_file(volume.id, &file.path)
-        };
-        let map = disks.iter().find(is_its_map).cloned();
-        if map.is_some() && state.level < cluster_model::replicated::level::TEMPLATES {
-            let message = format!(
-                "{} is incomplete without its image, which needs format level 4; finalize the upgrade first",
-                request.path
-            );
-            return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
-        }
+        let map = block_maps::map_to_adopt(&state, volume.id, &request.path, &disks)?;
         let Some(disk) = disks
             .into_iter()
             .chain(recorded)

@@ -26,10 +26,11 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         None => Default::default(),
         Some(PreparationStatus::Running(node)) => {
             let node = state.node_label(node);
-            (
-                format!("{node} is creating or growing the disks"),
-                String::new(),
-            )
+            let doing = match vm.preparation_fills() {
+                true => "filling",
+                false => "creating or growing",
+            };
+            (format!("{node} is {doing} the disks"), String::new())
         }
         Some(PreparationStatus::Waiting(why)) => (format!("waiting: {why}"), String::new()),
         Some(PreparationStatus::Blocked(why)) => (String::new(), worded(&why)),

@@ -1,11 +1,11 @@
-//! Creates and reads the disks that are backed by an image.
+//! Creates, reads and fills the disks that are backed by an image.
 
 use cluster_model::{ClusterState, Disk, Token, Vm, VmId};
 use proto::broker as wire;
 
 use super::error::{BrokerError, refused};
 use super::requests::file;
-use super::{Broker, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
+use super::{Broker, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT, Writer};
 
 /// The size of one read of a whole disk.
 const READ_BYTES: u32 = 8 << 20;
@@ -32,13 +32,15 @@ impl Broker {
         disk: &Disk,
         uid: u32,
     ) -> Result<(String, Option<wire::BackedFile>), BrokerError> {
-        let Some(map) = disk.map_file() else {
+        let (Some(backing), Some(map)) = (&disk.backing, disk.map_file()) else {
             return Ok((disk.path.clone(), None));
         };
         let backed = wire::BackedFile {
             path: disk.path.clone(),
             map: map.path,
             image: Some(self.image_of(state, disk, uid)?),
+            image_bytes: backing.image_bytes,
+            fill: false,
         };
         Ok((String::new(), Some(backed)))
     }
@@ -79,6 +81,32 @@ impl Broker {
         created.await.map(drop)
     }
 
+    /// Fills the next part of a stopped VM's disk. Returns the offset to continue from, or `None` when it is complete.
+    pub(crate) async fn fill_part(
+        &self,
+        state: &ClusterState,
+        (vm, disk): (VmId, &Disk),
+        writer: Writer,
+        token: Token,
+        offset: u64,
+    ) -> Result<Option<u64>, BrokerError> {
+        let (_, backed) = self.disk_files(state, disk, writer.uid)?;
+        let request = wire::RevertDiskRequest {
+            volume: file(state, vm, disk, &self.relays)?.volume,
+            backed: backed.map(|it| wire::BackedFile { fill: true, ..it }),
+            uid: writer.uid,
+            token: token.0,
+            offset,
+            deadline_ns: Some(writer.deadline_ns),
+            lease_id: writer.lease_id,
+            ..Default::default()
+        };
+        let filled = self.call("fill a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+            client.revert_disk(request).await
+        });
+        Ok(filled.await?.next)
+    }
+
     /// Reads the next part of a stopped VM's backed disk, as the node with that uid.
     pub(crate) async fn read_backed_disk(
         &self,
@@ -87,7 +115,10 @@ impl Broker {
         uid: u32,
         offset: u64,
     ) -> Result<wire::ReadDiskReply, BrokerError> {
-        let (path, backed) = self.disk_files(state, disk, uid)?;
+        // The image gets another name if it is deleted during the copy.
+        let mut current = state.vms.get(&vm).into_iter().flat_map(|vm| &vm.disks);
+        let current = current.find(|it| it.id == disk.id && it.path == disk.path);
+        let (path, backed) = self.disk_files(state, current.unwrap_or(disk), uid)?;
         let request = wire::ReadDiskRequest {
             volume: file(state, vm, disk, &self.relays)?.volume,
             path,

@@ -38,16 +38,16 @@ impl World {
         export.map_or(Ok(()), |export| export.close())
     }
 
-    /// Makes all disks independent of an image. While a stopped VM needs the image, its deletion must be refused.
+    /// Unlinks the disks that share an image, whose deletion must be refused until then. Unfilled disks do not prevent it.
     pub fn release_image(&mut self, image: &str) -> anyhow::Result<()> {
         for name in self.vm_names() {
-            if !self.images_behind(&name)?.iter().any(|it| it == image) {
+            let view = self.cluster.client.query(&format!("vm show {name}"))?;
+            let mut disks = items(&view["image_disks"], "disks").iter();
+            if !disks.any(|disk| disk["state"] == "linked" && text(disk, "image") == image) {
                 continue;
             }
-            if !self.vm(&name).running {
-                let deleted = self.cluster.client.run(&format!("image delete {image}"));
-                ensure!(deleted.is_err(), "{image} was deleted under {name}");
-            }
+            let deleted = self.cluster.client.run(&format!("image delete {image}"));
+            ensure!(deleted.is_err(), "{image} was deleted under {name}");
             self.make_independent(&name)?;
         }
         Ok(())

@@ -367,6 +367,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         }),
         image(ImageChange::Leave { token, keep: true }),
         image(ImageChange::Delete),
+        image(ImageChange::Retire),
         Command::Lun {
             volume: VolumeId(3),
             node,

@@ -2,10 +2,11 @@ use crate::ReleaseReason;
 use crate::ids::{NodeId, Token, VmId, VolumeId};
 use crate::operations::control::Controller;
 use crate::operations::{Ending, OperationCommand, Report, Task};
-use crate::replicated::command::Command;
+use crate::replicated::command::{Command, PreparationStep};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    Desired, DiskSource, DiskSpec, ImageChange, Leftover, MigrationCause, VmSpec, VolumeListing,
+    Desired, DiskSource, DiskSpec, FenceClass, ImageChange, Leftover, MigrationCause, VmSpec,
+    VolumeListing,
 };
 use crate::scheduling::fleet::Observed;
 use crate::testing::{World, disk, hash, name, pc, qemu, spec};
@@ -266,5 +267,142 @@ fn recovered_kept_file_follows_the_map_on_the_volume() {
         world.done(world.state.compare_volume(world.volume(), &listing));
         let kept = world.state.leftovers.values().next().unwrap();
         assert_eq!(kept.backing.is_some(), has_map);
+    }
+}
+
+/// Reports the deletion of every file that awaits it, and returns their paths.
+fn delete_files(world: &mut World) -> Vec<String> {
+    let mut deleted = Vec::new();
+    loop {
+        let next = world.state.leftovers.values().find(|it| !it.keep).cloned();
+        let Some(file) = next else {
+            return deleted;
+        };
+        world.done(Command::FileGone {
+            volume: file.volume,
+            path: file.path.clone(),
+            token: file.token,
+        });
+        deleted.push(file.path);
+    }
+}
+
+/// Begins an attempt to prepare a stopped VM, and returns its node and token.
+fn begin_attempt(world: &mut World, vm: VmId) -> (NodeId, Token) {
+    let node = world.state.preparing_node(world.vm(vm)).expect("a node");
+    let step = PreparationStep::Begin {
+        node,
+        expects: world.token(vm),
+        above: None,
+    };
+    world.done(Command::Prepare { vm, step });
+    (node, world.token(vm))
+}
+
+fn half_filled(world: &mut World) -> VmId {
+    let vm = create(world, filled());
+    run(world, vm);
+    stop(world, vm);
+    vm
+}
+
+fn report_prepared(world: &World, vm: VmId, (node, expects): (NodeId, Token)) -> Command {
+    let disk = world.vm(vm).disks[0].id;
+    let step = PreparationStep::Filled {
+        node,
+        expects,
+        disk,
+    };
+    Command::Prepare { vm, step }
+}
+
+fn finish_attempt(world: &mut World, vm: VmId, (node, expects): (NodeId, Token)) {
+    let step = PreparationStep::Finish {
+        node,
+        expects,
+        disks: Vec::new(),
+    };
+    world.done(Command::Prepare { vm, step });
+}
+
+#[test]
+fn deleted_image_stays_until_its_last_disk_is_filled() {
+    let mut world = world_with_image();
+    let path = world.state.images[&name("base")].path.clone();
+    let vm = create(&mut world, filled());
+    run(&mut world, vm);
+    world.done(image(ImageChange::Retire));
+    let volume = world.volume();
+    import(&mut world, volume);
+    let hidden = &world.vm(vm).disks[0].backing.as_ref().unwrap().image;
+    let read = &world.state.images[hidden];
+    assert!(read.is_retired(hidden) && read.path == path);
+
+    world.done(image(ImageChange::Retire));
+    let deleted = delete_files(&mut world);
+    assert!(deleted.len() == 1 && deleted[0] != path, "{deleted:?}");
+    world.done(report_filled(&world, vm, world.token(vm)));
+    assert!(delete_files(&mut world).contains(&path));
+    assert!(world.state.images.is_empty());
+}
+
+#[test]
+fn only_a_linked_kept_file_keeps_its_image_from_being_deleted() {
+    for (source, is_linked) in [(filled(), false), (linked(), true)] {
+        let mut world = world_with_image();
+        let vm = create(&mut world, source);
+        run(&mut world, vm);
+        stop(&mut world, vm);
+        let keep_disks = true;
+        world.done(Command::DeleteVm { vm, keep_disks });
+        if is_linked {
+            let refused = world.refused(image(ImageChange::Retire));
+            assert!(refused.to_string().contains("linked disks"), "{refused}");
+        } else {
+            world.done(image(ImageChange::Retire));
+        }
+        let vm = create(&mut world, DiskSource::Existing);
+        assert_eq!(world.state.filled_from(world.vm(vm)).count(), 1);
+    }
+}
+
+#[test]
+fn stopped_vm_is_filled_until_it_should_start() {
+    let mut world = world_with_image();
+    let vm = half_filled(&mut world);
+    let first = begin_attempt(&mut world, vm);
+    let record = world.vm(vm).clone();
+    assert!(world.state.may_continue_fill(&record));
+    world.desire(vm, Desired::Running);
+    assert!(!world.state.may_continue_fill(&record));
+    finish_attempt(&mut world, vm, first);
+    assert_eq!(world.state.preparation_status(world.vm(vm)), None);
+    assert_eq!(world.vm(vm).ownership.settle, record.ownership.settle);
+
+    world.desire(vm, Desired::Stopped);
+    let second = begin_attempt(&mut world, vm);
+    world.refused(report_prepared(&world, vm, first));
+    world.done(report_prepared(&world, vm, second));
+    finish_attempt(&mut world, vm, second);
+    assert!(!is_backed(&world, vm));
+    assert_eq!(world.state.preparation_status(world.vm(vm)), None);
+}
+
+#[test]
+fn lost_filler_holds_the_vm_only_on_storage_without_a_fence() {
+    for has_fence in [true, false] {
+        let mut world = world_with_image();
+        let vm = half_filled(&mut world);
+        if !has_fence {
+            let volume = world.volume();
+            world.state.volumes.get_mut(&volume).unwrap().fence = FenceClass::None;
+        }
+        let (node, _) = begin_attempt(&mut world, vm);
+        world.lose(node);
+        assert_eq!(world.vm(vm).is_held(), !has_fence);
+        if has_fence {
+            begin_attempt(&mut world, vm);
+        }
+        assert!(world.vm(vm).ownership.settle);
     }
 }

@@ -64,18 +64,10 @@ impl ClusterState {
         };
         if known.ownership.token != token
             || operation.runner != Some(owner)
-            || self.open_migration(vm).is_some()
+            || self.migration_pauses_fill(vm)
         {
             return Err(stale(known, text!(TokenLabel, token)));
         }
-        let known = self.vm_mut(vm)?;
-        let of = known.name.to_string();
-        let filled = known.disks.iter_mut().find(|it| it.id == disk);
-        let filled = filled.and_then(|it| Some((it.backing.take()?, it.clone())));
-        if let Some((backing, disk)) = filled {
-            let file = (disk.volume, disk.path.as_str(), disk.since);
-            self.leave_map(file, &backing, (of, entry.at_ms));
-        }
-        Ok(())
+        self.forget_backing(entry, vm, disk)
     }
 }

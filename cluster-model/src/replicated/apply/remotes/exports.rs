@@ -22,6 +22,7 @@ use crate::replicated::event::Severity;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::HotGuest;
+use crate::replicated::state::operations::Task;
 use crate::replicated::state::remotes::{
     Export, ExportState, MoveKey, RemoteDrain, RemoteEnd, Target,
 };
@@ -76,8 +77,12 @@ impl ClusterState {
             self.check_disks_prepared(vm)?;
             return refuse(text!(DiskNotFilled, name));
         }
-        if let Some(backing) = vm.disks.iter().find_map(|disk| disk.backing.as_deref()) {
+        let mut backings = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
+        if let Some(backing) = backings.find(|backing| backing.linked) {
             return refuse(text!(BackedDiskCannotLeave, name, image = backing.image));
+        }
+        if vm.disks.iter().any(|disk| disk.backing.is_some()) {
+            return busy(text!(VmBusy, vm = name, doing = text!(BusyFilling)));
         }
         let wanted = vm.wanted();
         if wanted.disks != vm.disks || wanted.spec.nics != vm.spec.nics {
@@ -98,6 +103,41 @@ impl ClusterState {
             Some(node) => Ok(node),
             None => refuse(text!(NoOnlineNodeReachesDisks, name)),
         }
+    }
+
+    /// Returns the state as it will be once the VM's disks are filled; `None` if no fill is due. A move is checked
+    /// against that state, and stays queued until then.
+    pub fn after_fill(&self, vm: VmId) -> Option<ClusterState> {
+        let known = self.vms.get(&vm)?;
+        // An attempt and an operation both end a moment after their last disk is filled.
+        let has_attempt = known.preparation.runner.is_some() && !known.has_unprepared_disks();
+        let is_due = known.unfilled_disks().next().is_some() && !known.preparation.is_suspended;
+        if !is_due && !has_attempt && self.fill_of(vm).is_none() {
+            return None;
+        }
+        let mut state = self.clone();
+        let known = state.vms.get_mut(&vm)?;
+        if has_attempt {
+            known.preparation.runner = None;
+        }
+        let pending = known.pending.iter_mut().flat_map(|it| &mut it.disks);
+        for disk in known.disks.iter_mut().chain(pending).filter(|it| it.made) {
+            disk.backing.take_if(|backing| !backing.linked);
+        }
+        state.vms.reindex();
+        (state.operations.records).retain(|_, it| it.task != Task::Fill { vm });
+        Some(state)
+    }
+
+    /// Whether the VM's move to another cluster has yet to start.
+    pub(crate) fn is_export_queued(&self, vm: VmId) -> bool {
+        let open = self.open_migration(vm);
+        open.is_some_and(|it| it.to == NodeId::REMOTE && it.state == MigrationState::Queued)
+    }
+
+    /// Whether a fill must wait for the VM's migration. A move to another cluster waits for the fill instead.
+    pub fn migration_pauses_fill(&self, vm: VmId) -> bool {
+        self.open_migration(vm).is_some() && !self.is_export_queued(vm)
     }
 
     /// Checks that nothing is changing the VM's record, which the destination copies once.
@@ -142,7 +182,10 @@ impl ClusterState {
                 migration: open.id,
             });
         }
-        let from = self.may_export(vm, target)?;
+        let from = match self.after_fill(id) {
+            Some(filled) => filled.may_export(filled.vm(id)?, target)?,
+            None => self.may_export(vm, target)?,
+        };
         if self.remotes.exports.len() >= EXPORTS_MAX {
             return Err(Rejection::TooLarge {
                 what: text!(LimitRemoteMoves).into(),

@@ -6,8 +6,8 @@ use crate::replicated::state::{Desired, Disk, Vm, parse_mac};
 pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
     let is_unowned = vm.desired == Desired::Running && vm.ownership.owner.is_none();
     let is_merging = vm.snapshots.iter().any(|known| known.merge.is_some());
-    let is_unprepared =
-        vm.preparation.runner.is_some() || (vm.needs_preparation() && !vm.preparation.is_suspended);
+    let is_unprepared = vm.preparation.runner.is_some()
+        || (vm.is_preparation_due() && !vm.preparation.is_suspended);
     let single = [
         is_unprepared.then_some(Key::Unprepared),
         is_unowned.then_some(Key::Unowned),

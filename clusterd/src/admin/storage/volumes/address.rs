@@ -292,3 +292,98 @@ pub(super) fn missing_files_warning(
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::replicated::level::GUEST_ANNOUNCES;
+    use cluster_model::replicated::state::{Backing, Image};
+    use cluster_model::{Desired, DiskSpec, Envelope, LogIndex, Name, NodeId, RequestId, Token};
+    use serde_json::json;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn name(text: &str) -> Name {
+        Name::new(text).unwrap()
+    }
+
+    /// A cluster with one volume, and one VM whose disk is `db.raw`.
+    fn state() -> ClusterState {
+        let spec = json!({
+            "memory_mib": 64, "vcpus": 1, "priority": 500, "nics": [],
+            "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 0}},
+        });
+        let commands = [
+            Command::InitCluster {
+                id: "c".into(),
+                name: name("c"),
+                broker_uid: 60_000,
+                node_name: name("n1"),
+                address: "127.0.0.1:1".into(),
+                level: GUEST_ANNOUNCES,
+            },
+            Command::AddVolume {
+                name: name("vol"),
+                url: "nfs://127.0.0.1/export".into(),
+                uuid: "v".into(),
+                fence: FenceClass::GidToken,
+                settle_ms: 0,
+                size_bytes: 1 << 50,
+                nodes: Default::default(),
+                tls_ca: None,
+            },
+            Command::CreateVm {
+                name: name("db"),
+                spec: serde_json::from_value(spec).unwrap(),
+                disks: vec![DiskSpec::new(name("vol"), "db.raw".into(), 16 * MIB)],
+                desired: Desired::Running,
+            },
+        ];
+        let mut state = ClusterState::default();
+        for (index, command) in (1..).zip(commands) {
+            let envelope = Envelope {
+                request: RequestId(format!("{index}")),
+                actor: "test".into(),
+                at_ms: 1,
+                asked: None,
+                command,
+            };
+            state.apply(LogIndex(index), &envelope);
+        }
+        state
+    }
+
+    #[test]
+    fn copy_with_a_stale_map_or_a_short_image_is_refused() {
+        let mut state = state();
+        let volume = state.volumes.values().next().unwrap().clone();
+        let check = |state: &ClusterState, path: &str, bytes| {
+            let files = [("db.raw".to_owned(), 16 * MIB), (path.to_owned(), bytes)];
+            check_complete(state, &volume, &files.into()).map_err(|it| it.message().to_owned())
+        };
+        let stale = check(&state, "db.raw.0123456789abcdef.fill", 1 << 16).unwrap_err();
+        assert!(stale.contains("older than the end of its fill"), "{stale}");
+
+        let image = Image {
+            kind: Default::default(),
+            volume: volume.id,
+            path: "image.raw".into(),
+            size_bytes: MIB,
+            token: Token(1),
+            through: NodeId(1),
+            at_ms: 1,
+            content: None,
+        };
+        state.images.insert(name("base"), image);
+        state.vms.values_mut().next().unwrap().disks[0].backing = Some(Box::new(Backing {
+            image: name("base"),
+            image_bytes: MIB,
+            digest: "0123456789abcdef".into(),
+            linked: false,
+        }));
+        let short = check(&state, "image.raw", MIB / 2).unwrap_err();
+        assert!(short.contains("the image base"), "{short}");
+        assert_eq!(check(&state, "image.raw", MIB), Ok(()));
+    }
+}

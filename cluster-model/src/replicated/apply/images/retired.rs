@@ -1,0 +1,83 @@
+//! Keeps a deleted image for as long as unfilled disks read it.
+//!
+//! Such an image is *retired*: its record and its disks get a new name, which lists omit. The old name is then free, while
+//! everything that protects or opens an image's file still finds the record.
+
+use super::{bad, unknown};
+use crate::feature_levels::BACKED_DISKS;
+use crate::ids::Name;
+use crate::replicated::apply::{Applied, Entry};
+use crate::replicated::reply::Outcome;
+use crate::replicated::state::{ClusterState, Image, ImageChange, ImageKind};
+
+const PREFIX: &str = "deleted-";
+
+impl Image {
+    /// Whether the image was deleted, and remains only for unfilled disks. Every other image's file has the image's name.
+    pub fn is_retired(&self, name: &Name) -> bool {
+        name.as_str().starts_with(PREFIX) && !self.path.starts_with(&format!("image-{name}-"))
+    }
+}
+
+impl ClusterState {
+    /// Returns the change that deletes an image at the cluster's format level.
+    pub fn image_deletion(&self) -> ImageChange {
+        match self.level >= BACKED_DISKS {
+            true => ImageChange::Retire,
+            false => ImageChange::Delete,
+        }
+    }
+
+    pub(super) fn retire_image(&mut self, entry: &mut Entry<'_>, name: &Name) -> Applied {
+        let is_read = self.image_backs_disks(name, |_| true).is_some();
+        let Some(mut image) = self.images.get(name).filter(|_| is_read).cloned() else {
+            return self.delete_image(entry, name);
+        };
+        if let Some(why) = self.image_backs_disks(name, |backing| backing.linked) {
+            return bad(why);
+        }
+        self.check_no_vm_names_image(name)?;
+        let numbers = u64::from(image.token.0)..u64::MAX;
+        let mut names = numbers.filter_map(|number| Name::new(format!("{PREFIX}{number}")).ok());
+        let hidden = names.find(|it| !self.images.contains_key(it) && image.is_retired(it));
+        let Some(hidden) = hidden.filter(|_| !image.is_retired(name)) else {
+            return Err(unknown("image", name));
+        };
+        self.rename_backings(name, &hidden);
+        self.note_image_deleted(entry, name, image.volume);
+        // No VM can then take it as a CD or as firmware.
+        image.kind = ImageKind::Disk;
+        self.images.remove(name);
+        self.images.insert(hidden, image);
+        Ok(Outcome::Nothing)
+    }
+
+    fn rename_backings(&mut self, old: &Name, new: &Name) {
+        let of_vms = self.vms.values_mut().flat_map(|vm| {
+            let pending = vm.pending.iter_mut().flat_map(|it| &mut it.disks);
+            let disks = vm.disks.iter_mut().chain(pending);
+            let moved = vm.left_behind.iter_mut().map(|file| &mut file.backing);
+            disks.map(|disk| &mut disk.backing).chain(moved)
+        });
+        for backing in of_vms.flatten().filter(|it| it.image == *old) {
+            backing.image = new.clone();
+        }
+        let of_files = self.leftovers.values_mut().map(|file| &mut file.backing);
+        for backing in of_files.flatten().filter(|it| it.image == *old) {
+            backing.image = new.clone();
+        }
+    }
+
+    /// Schedules the files of the retired images that no disk reads for deletion.
+    ///
+    /// A disk stops reading its image before its block map is deleted, so checking after each deleted file is enough.
+    pub(in crate::replicated::apply) fn release_retired_images(&mut self, entry: &Entry<'_>) {
+        let retired = self.images.iter().filter(|(name, it)| it.is_retired(name));
+        let unread = retired.filter(|(name, _)| self.image_backs_disks(name, |_| true).is_none());
+        let unread: Vec<Name> = unread.map(|(name, _)| name.clone()).collect();
+        for name in unread {
+            // If too many files await deletion, the next deleted one repeats this.
+            let _ = self.leave_image(entry, &name, false);
+        }
+    }
+}
