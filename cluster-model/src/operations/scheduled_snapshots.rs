@@ -49,7 +49,7 @@ fn must_wait(state: &ClusterState, vm: &Vm) -> bool {
     vm.saving().is_some()
         || vm.hotplug.attaching.is_some()
         || (vm.ownership.owner.is_some() && vm.reverts_to.is_some())
-        || state.preparing_node(vm).is_some()
+        || (state.preparing_node(vm).is_some() && !vm.preparation_fills())
         || state.open_migration(vm.id).is_some()
         || state.locked_by_remote(vm.id).is_some()
         || operations.any(|it| matches!(it.task, Task::MoveDisks { vm: id, .. } if id == vm.id))

@@ -441,3 +441,52 @@ fn move_waits_for_a_fill_and_refuses_a_linked_disk() {
     control(&mut a);
     assert_eq!(protocol::requests(&a.state).len(), 1);
 }
+
+#[test]
+fn move_does_not_wait_for_a_fill_that_will_not_continue() {
+    use crate::replicated::command::{Command, PreparationStep, ReleaseReason};
+    use crate::replicated::state::{Backing, Desired, FenceClass};
+
+    let Scene { mut a, web: vm, .. } = scene();
+    a.desire(vm, Desired::Stopped);
+    a.done(Command::Release {
+        vm,
+        node: NodeId(1),
+        expects: a.token(vm),
+        reason: ReleaseReason::Stopped,
+    });
+    a.state.vms.get_mut(&vm).unwrap().disks[0].backing = Some(Box::new(Backing {
+        image: name("base"),
+        image_bytes: 1 << 20,
+        digest: "0123456789abcdef".into(),
+        linked: false,
+    }));
+    a.state.vms.reindex();
+    let export = RemoteCommand::Export {
+        vm,
+        target: Target {
+            cluster: "b".into(),
+            ..Target::default()
+        },
+        options: MigrationOptions::default(),
+        cause: MigrationCause::Asked,
+    };
+    a.done(export.clone().into());
+    while let Some(node) = a.state.preparing_node(a.vm(vm)) {
+        assert!(a.state.is_export_queued(vm));
+        let step = PreparationStep::Abandon {
+            node,
+            expects: a.token(vm),
+            failure: Some("the volume is full".into()),
+        };
+        a.done(Command::Prepare { vm, step });
+    }
+    assert!(a.state.open_migration(vm).is_none());
+    let refused = a.refused(export.clone().into());
+    assert!(refused.to_string().contains("is full"), "{refused}");
+
+    let volume = a.volume();
+    a.state.volumes.get_mut(&volume).unwrap().fence = FenceClass::None;
+    let refused = a.refused(export.into());
+    assert!(refused.to_string().contains("start the VM"), "{refused}");
+}

@@ -97,7 +97,11 @@ impl AdminService {
         start: bool,
     ) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         validation::check_input(&spec)?;
-        self.accepted_vm(principal, spec, start)
+        let (spec, mut disks) = self.accepted_vm(principal, spec, start)?;
+        if !start {
+            self.state().copy_unfillable_disks(&mut disks);
+        }
+        Ok((spec, disks))
     }
 
     /// Like [`AdminService::new_vm`], for a specification whose text is validated or is that of an existing VM.

@@ -433,6 +433,7 @@ impl Executor {
     async fn claim(&self, act: Option<&Act>, vm: &Vm, token: Token) -> Result<(), StepError> {
         let context = &self.context;
         failpoint::reach("agent.before_claim").await?;
+        context.host.broker.filled_files.wait_for(&vm.disks).await;
         let begun_ns = context.host.clock.monotonic_ns();
         let claimed = context.host.broker.claim(&self.state, vm, token).await;
         if let Err(error @ BrokerError::Burnt { .. }) = &claimed {

@@ -42,6 +42,7 @@ impl Executor {
             return Ok(());
         };
         let broker = &context.host.broker;
+        let _filling = broker.filled_files.begin(disk);
         let mut next = Some(0);
         while let Some(offset) = next {
             // The lease before the state, so that a renewal cannot outlast the token unnoticed.

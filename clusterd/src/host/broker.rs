@@ -4,6 +4,7 @@ mod backing;
 mod claims;
 mod disks;
 mod error;
+mod filled_files;
 mod heartbeats;
 mod images;
 mod requests;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use proto::broker::broker_client::BrokerClient;
 use tonic::transport::Channel;
 
+use self::filled_files::FilledFiles;
 use super::relays::Relays;
 
 pub use error::BrokerError;
@@ -48,6 +50,7 @@ pub struct Broker {
     /// Whether this daemon has started a broker. One that is still too old then comes from the installed program, and stays.
     has_started: std::sync::Arc<AtomicBool>,
     relays: Relays,
+    pub(crate) filled_files: FilledFiles,
 }
 
 impl Broker {
@@ -64,6 +67,7 @@ impl Broker {
             starting: std::sync::Arc::default(),
             has_started: std::sync::Arc::default(),
             relays: Relays::default(),
+            filled_files: FilledFiles::new(),
         }
     }
 

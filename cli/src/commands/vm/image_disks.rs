@@ -62,6 +62,11 @@ pub(super) fn describe(vm: &VmView) -> Vec<String> {
     lines(vm, |_| true)
 }
 
+/// Whether a disk still lacks blocks that a fill will copy.
+pub(super) fn has_unfilled(vm: &VmView) -> bool {
+    !lines(vm, |state| state == "filling").is_empty()
+}
+
 /// Explains a long wait for the disks.
 pub(super) fn note_copies(vm: &VmView) {
     let fills = !vm.preparing.is_empty();

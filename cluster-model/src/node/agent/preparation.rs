@@ -5,7 +5,7 @@
 
 use super::{Act, NodeView};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::{ClusterState, Key, Vm};
+use crate::replicated::state::{ClusterState, Disk, Key, Vm};
 
 /// Concurrent preparations that copy an image. Each competes with guests for storage bandwidth.
 const COPIES_MAX: usize = 2;
@@ -20,7 +20,8 @@ pub(super) fn next_acts(state: &ClusterState, view: &NodeView) -> impl Iterator<
     mine.sort_by_key(|vm| !has_begun(vm));
     let (mut copies, mut others) = (0, 0);
     mine.retain(|vm| {
-        let is_copy = vm.preparation_fills() || vm.disks.iter().any(|disk| disk.image.is_some());
+        let is_copied = |disk: &Disk| disk.image.is_some() && disk.backing.is_none();
+        let is_copy = vm.preparation_fills() || vm.disks.iter().any(is_copied);
         let (count, max) = match is_copy {
             true => (&mut copies, COPIES_MAX),
             false => (&mut others, OTHERS_MAX),
@@ -47,4 +48,41 @@ pub(super) fn next_acts(state: &ClusterState, view: &NodeView) -> impl Iterator<
             },
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Incarnation, LogIndex, NodeId};
+    use crate::replicated::state::Backing;
+    use crate::testing::{World, disk, name};
+
+    #[test]
+    fn creating_a_backed_disk_takes_no_copy_slot() {
+        for (is_backed, expected) in [(false, COPIES_MAX), (true, 3)] {
+            let mut world = World::new(1, 1_024);
+            for label in ["a", "b", "c"] {
+                let vm = world.create_stopped(label, disk(label));
+                let created = &mut world.state.vms.get_mut(&vm).unwrap().disks[0];
+                created.image = Some("base".into());
+                created.backing = is_backed.then(|| {
+                    Box::new(Backing {
+                        image: name("base"),
+                        image_bytes: 1 << 20,
+                        digest: "0123456789abcdef".into(),
+                        linked: false,
+                    })
+                });
+                world.state.vms.reindex();
+            }
+            let view = NodeView {
+                me: NodeId(1),
+                incarnation: Incarnation(1),
+                session_since: Some(LogIndex(6).min(world.state.applied)),
+                lease_valid: true,
+                ..NodeView::default()
+            };
+            assert_eq!(next_acts(&world.state, &view).count(), expected);
+        }
+    }
 }

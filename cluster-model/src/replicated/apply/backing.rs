@@ -34,7 +34,7 @@ impl ClusterState {
             return bad(field, text!(PathIsBlockMap, path = disk.path));
         }
         let backing = match &disk.source {
-            DiskSource::Blank => None,
+            DiskSource::Blank | DiskSource::Copied(_) => None,
             DiskSource::Existing => match self.kept_backing(disk, volume) {
                 Ok(backing) => backing,
                 Err(problem) => return bad(field, problem),
@@ -49,6 +49,22 @@ impl ClusterState {
             },
         };
         Ok(backing.map(Box::new))
+    }
+
+    /// Requests full copies for those new disks of a stopped VM that could not be filled before its start.
+    ///
+    /// The command carries this choice. A later one could mistake the empty file of an interrupted start for the copy.
+    pub fn copy_unfillable_disks(&self, disks: &mut [DiskSpec]) {
+        for disk in disks {
+            let volume = self.volume_named(&disk.volume);
+            if self.level >= BACKED_DISKS
+                && volume.is_some_and(|it| !it.is_device() && !it.allows_stopped_fill())
+                && let DiskSource::Image(image) = &disk.source
+                && Name::new(image).is_ok_and(|name| self.images.contains_key(&name))
+            {
+                disk.source = DiskSource::Copied(image.clone());
+            }
+        }
     }
 
     /// Returns the backing of a new disk, or the reason that the image must be copied.
@@ -99,7 +115,9 @@ impl ClusterState {
             return Ok(None);
         };
         let images = (self.images.iter()).filter(|(_, image)| image.kind == ImageKind::Disk);
-        let mut images = images.filter_map(|(name, image)| Backing::of(name, image, true));
+        // A link would keep a deleted image forever.
+        let mut images =
+            images.filter_map(|(name, image)| Backing::of(name, image, !image.is_retired(name)));
         let found = images.find(|it| {
             it.digest == digest
                 && it.image_bytes <= disk.size_bytes
@@ -198,6 +216,12 @@ impl ClusterState {
         name: &Name,
         counts: fn(&Backing) -> bool,
     ) -> Option<String> {
+        let users = self.image_users(name, counts)?;
+        Some(text!(ImageBacksDisks, name, users))
+    }
+
+    /// Names the VMs and files that [`ClusterState::image_backs_disks`] counts; `None` if there are none.
+    pub(super) fn image_users(&self, name: &Name, counts: fn(&Backing) -> bool) -> Option<String> {
         let own = Backing::of(name, self.images.get(name)?, false)?;
         let is_it =
             |backing: Option<&Backing>| backing.is_some_and(|it| it.image == *name && counts(it));
@@ -227,6 +251,6 @@ impl ClusterState {
             let count = users.split_off(NAMED_MAX).len();
             users.push(text!(BackedOthers, count));
         }
-        (!users.is_empty()).then(|| text!(ImageBacksDisks, name, users = users.join(", ")))
+        (!users.is_empty()).then(|| users.join(", "))
     }
 }

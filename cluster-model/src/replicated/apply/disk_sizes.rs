@@ -137,6 +137,8 @@ impl ClusterState {
         }
         let compared = (self.level >= COMPARED_RECORDS)
             .then(|| self.compare_records(entry, volume, comparison));
+        // A lost log may have completed the last fill from a deleted image.
+        self.release_retired_images(entry);
         let crashes_max = usize::from(self.settings.crashes_max);
         let mut adopted = Vec::new();
         // A running VM has opened its files at their recorded sizes, and snapshot files are made for one size.

@@ -21,7 +21,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::{
-    ClusterState, FenceClass, FormerOwner, Isolation, Key, LOSSES_MAX, Liveness, OwnershipCause,
+    ClusterState, FormerOwner, Isolation, LOSSES_MAX, Liveness, OwnershipCause,
 };
 use crate::text::text;
 
@@ -273,36 +273,8 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         self.retire_lun_keys(entry.index, node, cause == OwnershipCause::NodeRebooted);
         self.scheduling.isolated.remove(&node);
-        if cause == OwnershipCause::NodeLost {
-            self.hold_unfenced_fills(entry, node)?;
-        }
         let owned: Vec<VmId> = self.vms.ids_owned_by(node).collect();
         self.revoke_vms(entry, node, cause, &owned)
-    }
-
-    /// Treats a lost node that fills a stopped VM's disk like its owner, if nothing fences it from another node's start.
-    fn hold_unfenced_fills(
-        &mut self,
-        entry: &mut Entry<'_>,
-        node: NodeId,
-    ) -> Result<(), Rejection> {
-        let mut filled = Vec::new();
-        for vm in self.vms.with(Key::Unprepared) {
-            let disks = vm.unfilled_disks();
-            let mut volumes = disks.filter_map(|(disk, _)| self.volumes.get(&disk.volume));
-            if vm.preparation.runner == Some(node)
-                && vm.preparation_fills()
-                && volumes.any(|it| it.nodes.len() != 1 && self.fence_of(it) == FenceClass::None)
-            {
-                filled.push(vm.id);
-            }
-        }
-        for vm in filled {
-            self.change_owner(entry, vm, None, OwnershipCause::NodeLost, true)?;
-            self.hold_after_loss(entry, vm, node)?;
-            self.record_lost_writer(vm, node)?;
-        }
-        Ok(())
     }
 
     fn revoke_vms(

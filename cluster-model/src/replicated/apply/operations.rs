@@ -76,6 +76,7 @@ impl ClusterState {
                 if let Task::Fill { vm } = operation.task {
                     // A queued move to another cluster would wait forever for a linked disk.
                     self.check_unlocked(vm)?;
+                    self.check_may_link(vm)?;
                     self.set_linked(vm, true);
                 }
                 let reason = text!(CancelledBy, actor = entry.recorded_actor());

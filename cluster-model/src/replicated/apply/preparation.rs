@@ -190,6 +190,8 @@ impl ClusterState {
             let (severity, objects) = (Severity::Info, vec![Object::Vm(vm)]);
             self.note(entry, severity, objects, "vm.prepared", detail, None);
         }
+        // A fill also ends if its volume has lost its fence.
+        self.abort_export_without_fill(entry, vm);
         Ok(Outcome::Nothing)
     }
 
@@ -218,6 +220,7 @@ impl ClusterState {
             let detail = known.preparation_advice();
             let (severity, objects) = (Severity::Error, vec![Object::Vm(vm)]);
             self.note(entry, severity, objects, "vm.prepare-failed", detail, None);
+            self.abort_export_without_fill(entry, vm);
         }
         Ok(Outcome::Nothing)
     }

@@ -416,13 +416,15 @@ impl ClusterState {
                     text!(PathIsLeftover, path = disk.path, volume = disk.volume, of),
                 );
             }
-            DiskSource::Image(path) | DiskSource::Linked(path) if !path_fits(path) => {
+            DiskSource::Image(path) | DiskSource::Linked(path) | DiskSource::Copied(path)
+                if !path_fits(path) =>
+            {
                 if let Err(problem) = self.image_for(path, disk.size_bytes) {
                     return bad(&field, problem);
                 }
                 (false, Some(path.clone()), Token::NONE)
             }
-            DiskSource::Image(path) | DiskSource::Linked(path) => {
+            DiskSource::Image(path) | DiskSource::Linked(path) | DiskSource::Copied(path) => {
                 (false, Some(path.clone()), Token::NONE)
             }
             DiskSource::Blank => (false, None, Token::NONE),

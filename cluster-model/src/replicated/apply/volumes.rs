@@ -188,7 +188,15 @@ impl ClusterState {
         let name = known.name.clone();
         let images = self.images.iter();
         let images = images.filter(|(_, image)| image.volume == volume);
-        let images = images.map(|(name, _)| text!(ImageLabel, name));
+        let images = images.map(|(name, image)| {
+            let users = image
+                .is_retired(name)
+                .then(|| self.image_users(name, |_| true));
+            match users.flatten() {
+                Some(users) => text!(RetiredImageLabel, users),
+                None => text!(ImageLabel, name),
+            }
+        });
         let users: Vec<String> = self
             .vms
             .values()

@@ -120,7 +120,13 @@ levels! {
         isolation_response = STORAGE_LEASES,
         isolation_delay_s = STORAGE_LEASES,
     }
-    enum DiskSource { Blank = FIRST, Image(text) = FIRST, Existing = FIRST, Linked(text) = BACKED_DISKS }
+    enum DiskSource {
+        Blank = FIRST,
+        Image(text) = FIRST,
+        Existing = FIRST,
+        Linked(text) = BACKED_DISKS,
+        Copied(text) = BACKED_DISKS,
+    }
     struct Backing = BACKED_DISKS { image, image_bytes, digest, linked }
     enum Bus { Virtio = DISK_BOOTS, Scsi = DISK_BOOTS, Sata = DISK_BOOTS, Nvram = DISK_BOOTS }
     enum SnapshotKind { Contents = SNAPSHOTS, Changes = SNAPSHOTS }

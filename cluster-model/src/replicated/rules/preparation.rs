@@ -42,7 +42,8 @@ impl ClusterState {
         if let Some(runner) = self.preparation_runner(vm) {
             return Some(Running(runner));
         }
-        if self.level < PREPARED_DISKS || !vm.is_preparation_due() {
+        let awaits_start = vm.preparation_fills() && !self.allows_stopped_fill(vm);
+        if self.level < PREPARED_DISKS || !vm.is_preparation_due() || awaits_start {
             return None;
         }
         let name = &vm.name;
@@ -102,6 +103,7 @@ impl ClusterState {
     pub fn may_continue_fill(&self, vm: &Vm) -> bool {
         self.vms.get(&vm.id) == Some(vm)
             && vm.is_preparation_due()
+            && self.allows_stopped_fill(vm)
             && self.fill_obstacle(vm).is_none()
     }
 

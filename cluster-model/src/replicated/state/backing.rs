@@ -13,7 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::qemu_config::is_default;
-use super::{ClusterState, Disk, Image, Leftover, Vm};
+use super::{ClusterState, Disk, Image, Leftover, Vm, Volume};
 use crate::ids::{Name, VolumeId};
 
 /// A map has one bit for each 64 KiB of the image, and its size is a multiple of 64 KiB.
@@ -98,7 +98,23 @@ impl Vm {
     }
 }
 
+impl Volume {
+    /// Whether a node may fill a stopped VM's disk here. The VM has no owner whose loss would hold it, so a node that is
+    /// cut off must be either fenced by the storage or the only one that can use the file.
+    pub(crate) fn allows_stopped_fill(&self) -> bool {
+        self.fence.is_enforced() || self.nodes.len() == 1
+    }
+}
+
 impl ClusterState {
+    /// Whether all unfilled disks of a VM can be filled while it is stopped.
+    pub(crate) fn allows_stopped_fill(&self, vm: &Vm) -> bool {
+        vm.unfilled_disks().all(|(disk, _)| {
+            let volume = self.volumes.get(&disk.volume);
+            volume.is_some_and(Volume::allows_stopped_fill)
+        })
+    }
+
     /// Finds the kept or trashed disk whose block map is the file `path`.
     pub fn leftover_with_map(&self, volume: VolumeId, path: &str) -> Option<&Leftover> {
         let (disk, digest) = split_map_path(path)?;

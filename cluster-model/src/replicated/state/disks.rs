@@ -161,6 +161,8 @@ pub enum DiskSource {
     Existing,
     /// The name of an image that the disk keeps sharing.
     Linked(String),
+    /// The name of an image that is copied in full when the disk is created.
+    Copied(String),
 }
 
 /// A requested disk.
@@ -208,7 +210,9 @@ impl DiskSpec {
     /// The image that it is filled from at first: a name, or a path.
     pub fn image(&self) -> Option<&str> {
         match &self.source {
-            DiskSource::Image(path) | DiskSource::Linked(path) => Some(path),
+            DiskSource::Image(path) | DiskSource::Linked(path) | DiskSource::Copied(path) => {
+                Some(path)
+            }
             DiskSource::Blank | DiskSource::Existing => None,
         }
     }

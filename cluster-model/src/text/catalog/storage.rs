@@ -85,6 +85,10 @@ messages! {
     BackedDiskCannotLeave(name, image)
         "a disk of {name} is linked to image {image}; unlink it first"
     BusyFilling "copying its image into its disks"
+    FillAwaitsStart(name)
+        "a disk of {name} is incomplete, and on shared storage without a fence it is filled only while the VM runs; start the VM, or run: clusterctl vm unlink {name}"
+    FillImageDeleted(name) "the fill of {name} cannot be cancelled, because its image was deleted"
+    RetiredImageLabel(users) "a deleted image (still needed by {users})"
     FillAwaitsOperation(name) "another operation on {name} has not ended"
 
     // apply/images.rs
@@ -109,7 +113,7 @@ messages! {
     DisksPrepared(name, node_name) "{node_name} has created or grown the disks of {name}"
     FailureOnNode(node_name, failure) "on {node_name}, {failure}"
     PreparationFailed(name, why)
-        "a disk of {name} cannot be created or grown: {why}. Fix the cause, then run: clusterctl vm prepare {name}"
+        "a disk of {name} cannot be created, grown or filled: {why}. Fix the cause, then run: clusterctl vm prepare {name}"
     PreparationFromFileFailed(name, why)
         "a disk of {name} cannot be created or grown: {why}. Start the VM on a node that has its image file, or fix the cause and run: clusterctl vm prepare {name}"
     DiskMayHaveMoved(name)

@@ -146,6 +146,9 @@ impl AdminService {
         if spec.boot != before.spec.boot && vm.has_guest_state() {
             self.has_qemu(&spec)?;
         }
+        if vm.desired == cluster_model::Desired::Stopped {
+            state.copy_unfillable_disks(&mut disks);
+        }
         Ok((spec, disks))
     }
 

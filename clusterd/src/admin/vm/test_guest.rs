@@ -26,7 +26,7 @@ pub(in crate::admin) fn require_blank(
                 format!("the device {}", disk.volume)
             }
             DiskSource::Existing => format!("{}:{}", disk.volume, disk.path),
-            DiskSource::Image(image) | DiskSource::Linked(image) => {
+            DiskSource::Image(image) | DiskSource::Linked(image) | DiskSource::Copied(image) => {
                 format!("the disk created from {image}")
             }
             DiskSource::Blank => continue,

@@ -28,7 +28,7 @@ pub struct Parsed {
     pub timeout: Duration,
     /// The error code that means that the request's `If-Match` or `If-None-Match` does not hold.
     pub failed_precondition: Option<&'static str>,
-    /// A warning about the request, for a reply that has none of its own.
+    /// A warning about the request, which the reply adds to its own.
     pub warning: Option<&'static str>,
 }
 

@@ -88,7 +88,10 @@ pub(super) async fn validate(
             omitted.remove(tuning);
             match dry_run(c, connection, &vm.without(omitted.clone()), target).await {
                 Ok(_) => {}
-                Err(CliError::Refused { code, message }) if code != "E-NOQUORUM" => {
+                // A trunk needs its bridge like any other NIC.
+                Err(CliError::Refused { code, message })
+                    if !matches!(&*code, "E-NOQUORUM" | "E-BRIDGE") =>
+                {
                     let why = message.lines().next().unwrap_or_default();
                     refused.insert(*tuning, format!("which the cluster refuses: {why}"));
                     omitted.insert(*tuning);

@@ -80,8 +80,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         vm.unchecked.push("whether the disks are consistent: the VM was not shut down when its settings were exported".into());
     }
     drives(&mut vm, &config)?;
-    for adapter in config.all("NetworkAdapters") {
-        interface(&mut vm, adapter)?;
+    let adapters = config.all("NetworkAdapters");
+    for adapter in &adapters {
+        // The boot order does not name the adapter.
+        interface(&mut vm, adapter, adapters.len() == 1)?;
     }
     Ok(vm.account_for(&config))
 }
@@ -207,7 +209,7 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
     Ok(())
 }
 
-fn interface(vm: &mut SourceVm, adapter: &Setting) -> Result<(), ImportError> {
+fn interface(vm: &mut SourceVm, adapter: &Setting, boots: bool) -> Result<(), ImportError> {
     // The numbers are those of VMNetworkAdapterVlanMode.
     let access = match adapter.peek("VlanSetting/OperationMode") {
         Some("Untagged" | "0") => None,
@@ -246,6 +248,7 @@ fn interface(vm: &mut SourceVm, adapter: &Setting) -> Result<(), ImportError> {
         mac: adapter.text("MacAddress").map(str::to_owned),
         vlan: tag,
         link_down: switch.is_none(),
+        boots,
         ..Nic::default()
     };
     let is_legacy = adapter.flag("IsLegacy") == Some(true);

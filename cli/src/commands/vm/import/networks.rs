@@ -60,6 +60,7 @@ pub(super) fn map(
         nic.bridge = new;
         vm.nics.push(nic);
     }
+    vm.check_network_boot();
     Ok(())
 }
 

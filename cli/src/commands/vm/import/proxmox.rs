@@ -91,8 +91,15 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     identity(&mut vm, &config);
     let has_cloud_init = drives(&mut vm, &config)?;
     let mut interfaces = Vec::new();
-    for (number, device) in numbered(&config, "net") {
-        interfaces.extend(interface(&mut vm, device)?.then_some(number));
+    let devices = numbered(&config, "net");
+    // The older form of the boot order names no NIC, and tries all of them.
+    let order = config
+        .peek("boot/order")
+        .and_then(|it| it.split(';').next());
+    let booted = order.or(devices.first().map(|(_, device)| device.name.as_str()));
+    for &(number, device) in &devices {
+        let boots = booted == Some(device.name.as_str());
+        interfaces.extend(interface(&mut vm, device, boots)?.then_some(number));
     }
     if has_cloud_init {
         cloud_init::read(&mut vm, &config, &interfaces);
@@ -334,7 +341,7 @@ fn decode(text: &str) -> String {
 }
 
 /// Reads a NIC, and returns whether the VM keeps it.
-fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
+fn interface(vm: &mut SourceVm, device: &Setting, boots: bool) -> Result<bool, ImportError> {
     let trunks = device.converted("trunks", VlanSet::parse);
     if trunks.is_none() && device.find("trunks").is_some() {
         vm.drop_trunk(device);
@@ -359,6 +366,7 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<bool, ImportError> {
         },
         link_down: device.flag("link_down") == Some(true),
         trunks: trunks.unwrap_or_default(),
+        boots,
         rate_bytes_s: device.converted("rate", mebibytes).filter(|it| *it != 0),
         ..Nic::default()
     };

@@ -173,6 +173,9 @@ pub(crate) struct Nic {
     pub trunks: VlanSet,
     #[serde(skip_serializing_if = "is_default")]
     pub rate_bytes_s: Option<u64>,
+    /// Whether the source tries this NIC first when it boots from the network.
+    #[serde(skip)]
+    pub boots: bool,
     /// Other names of its network that `--bridge` can match, the most specific first.
     #[serde(skip)]
     pub aliases: Vec<String>,
@@ -332,6 +335,15 @@ impl SourceVm {
             "a trunk or private VLAN interface; add it again with its VLANs: {nic_summary}"
         ));
         nic.take();
+    }
+
+    /// Turns network boot off unless the NIC that booted is the first, because the firmware tries the NICs in order.
+    pub(super) fn check_network_boot(&mut self) {
+        if self.network_boot != NetworkBoot::Off && !self.nics.first().is_some_and(|it| it.boots) {
+            self.network_boot = NetworkBoot::Off;
+            let note = "booting from the network, because the interface that booted is dropped, unknown or not the first";
+            self.dropped.push(note.into());
+        }
     }
 
     /// Reports a passed-through boot device. Call this after adding the disks.

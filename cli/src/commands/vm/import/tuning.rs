@@ -117,6 +117,7 @@ impl SourceVm {
                 Tuning::Notes => vm.notes.clear(),
             }
         }
+        vm.check_network_boot();
         vm
     }
 

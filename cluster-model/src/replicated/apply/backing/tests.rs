@@ -389,20 +389,55 @@ fn stopped_vm_is_filled_until_it_should_start() {
 }
 
 #[test]
-fn lost_filler_holds_the_vm_only_on_storage_without_a_fence() {
-    for has_fence in [true, false] {
+fn stopped_vm_is_filled_only_with_a_fence_or_on_one_node() {
+    for (fence, is_local, is_filled) in [
+        (FenceClass::GidToken, false, true),
+        (FenceClass::None, true, true),
+        (FenceClass::None, false, false),
+    ] {
         let mut world = world_with_image();
         let vm = half_filled(&mut world);
-        if !has_fence {
-            let volume = world.volume();
-            world.state.volumes.get_mut(&volume).unwrap().fence = FenceClass::None;
-        }
-        let (node, _) = begin_attempt(&mut world, vm);
-        world.lose(node);
-        assert_eq!(world.vm(vm).is_held(), !has_fence);
-        if has_fence {
-            begin_attempt(&mut world, vm);
-        }
-        assert!(world.vm(vm).ownership.settle);
+        let volume = world.volume();
+        let volume = world.state.volumes.get_mut(&volume).unwrap();
+        volume.fence = fence;
+        volume.nodes.extend(is_local.then_some(NODE));
+        let status = world.state.preparation_status(world.vm(vm));
+        assert_eq!(status.is_some(), is_filled);
+        assert_eq!(world.state.may_continue_fill(world.vm(vm)), is_filled);
+
+        let mut disks = [("a", filled()), ("b", linked())].map(|(label, source)| DiskSpec {
+            source,
+            ..disk(label)
+        });
+        world.state.copy_unfillable_disks(&mut disks);
+        world.done(Command::CreateVm {
+            name: name("idle"),
+            spec: pc(|_| {}),
+            disks: disks.to_vec(),
+            desired: Desired::Stopped,
+        });
+        let disks = &world.vm(VmId(world.state.applied.0)).disks;
+        assert_eq!(disks[0].image.as_deref(), Some("base"));
+        assert_eq!(disks[0].backing.is_some(), is_filled);
+        assert!(disks[1].backing.is_some());
     }
+}
+
+#[test]
+fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
+    let mut world = world_with_image();
+    let vm = create(&mut world, filled());
+    run(&mut world, vm);
+    world.done(image(ImageChange::Retire));
+    let id = world.state.fill_of(vm).expect("an open fill").id;
+    let refused = world.refused(operation(OperationCommand::Cancel { id }));
+    assert!(refused.to_string().contains("was deleted"), "{refused}");
+
+    stop(&mut world, vm);
+    let (path, keep_disks) = (world.vm(vm).disks[0].path.clone(), true);
+    world.done(Command::DeleteVm { vm, keep_disks });
+    let volume = world.volume();
+    let refused = world.refused(Command::RemoveVolume { volume });
+    let expected = format!("still needed by {path} (kept on");
+    assert!(refused.to_string().contains(&expected), "{refused}");
 }

@@ -35,6 +35,19 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Refuses to link a disk to a deleted image, which would then stay on its volume forever.
+    pub(super) fn check_may_link(&self, vm: VmId) -> Result<(), Rejection> {
+        let Some(known) = self.vms.get(&vm) else {
+            return Ok(());
+        };
+        let backings = known.disks.iter().filter_map(|it| it.backing.as_deref());
+        let mut images = backings.filter_map(|it| self.images.get_key_value(&it.image));
+        match images.any(|(name, image)| image.is_retired(name)) {
+            true => refuse(text!(FillImageDeleted, name = known.name)),
+            false => Ok(()),
+        }
+    }
+
     /// Decides whether a VM's backed disks keep sharing their images.
     pub(super) fn set_linked(&mut self, vm: VmId, linked: bool) {
         let disks = self.vms.get_mut(&vm).into_iter();

@@ -81,6 +81,9 @@ impl ClusterState {
         if let Some(backing) = backings.find(|backing| backing.linked) {
             return refuse(text!(BackedDiskCannotLeave, name, image = backing.image));
         }
+        if let Some(advice) = self.fill_advice(vm) {
+            return refuse(advice);
+        }
         if vm.disks.iter().any(|disk| disk.backing.is_some()) {
             return busy(text!(VmBusy, vm = name, doing = text!(BusyFilling)));
         }
@@ -109,9 +112,13 @@ impl ClusterState {
     /// against that state, and stays queued until then.
     pub fn after_fill(&self, vm: VmId) -> Option<ClusterState> {
         let known = self.vms.get(&vm)?;
+        let must_prepare = known.ownership.owner.is_none() && known.has_unprepared_disks();
+        if must_prepare || self.fill_advice(known).is_some() {
+            return None;
+        }
         // An attempt and an operation both end a moment after their last disk is filled.
         let has_attempt = known.preparation.runner.is_some() && !known.has_unprepared_disks();
-        let is_due = known.unfilled_disks().next().is_some() && !known.preparation.is_suspended;
+        let is_due = known.unfilled_disks().next().is_some();
         if !is_due && !has_attempt && self.fill_of(vm).is_none() {
             return None;
         }
@@ -127,6 +134,27 @@ impl ClusterState {
         state.vms.reindex();
         (state.operations.records).retain(|_, it| it.task != Task::Fill { vm });
         Some(state)
+    }
+
+    /// Explains how to complete the disks of a stopped VM, if they will not be filled without a user's action.
+    fn fill_advice(&self, vm: &Vm) -> Option<String> {
+        if vm.ownership.owner.is_some() || vm.unfilled_disks().next().is_none() {
+            None
+        } else if !self.allows_stopped_fill(vm) {
+            Some(text!(FillAwaitsStart, name = vm.name))
+        } else {
+            (vm.preparation.is_suspended).then(|| vm.preparation_advice())
+        }
+    }
+
+    /// Aborts the VM's queued move if the fill that it waits for will not continue.
+    pub(in super::super) fn abort_export_without_fill(&mut self, entry: &mut Entry<'_>, vm: VmId) {
+        let advice = self.vms.get(&vm).and_then(|known| self.fill_advice(known));
+        if let Some(advice) = advice.filter(|_| self.is_export_queued(vm))
+            && let Some(id) = self.open_migration(vm).map(|it| it.id)
+        {
+            self.end_migration_aborted(entry, id, &advice);
+        }
     }
 
     /// Whether the VM's move to another cluster has yet to start.

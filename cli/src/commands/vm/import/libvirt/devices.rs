@@ -40,8 +40,11 @@ pub(super) fn read(vm: &mut SourceVm, devices: &Setting) -> Result<(), ImportErr
     if devices.find("hostdev/boot").is_some() {
         vm.drop_boot_device("in <hostdev>")?;
     }
-    for device in devices.all("interface") {
-        interface(vm, device)?;
+    let interfaces = devices.all("interface");
+    let order = |device: &Setting| device.peek("boot/@order")?.parse::<u32>().ok();
+    let booted = (0..interfaces.len()).min_by_key(|at| order(interfaces[*at]).unwrap_or(u32::MAX));
+    for (at, device) in interfaces.into_iter().enumerate() {
+        interface(vm, device, booted == Some(at))?;
     }
     if let Some(tpm) = devices.find("tpm") {
         vm.tpm = true;
@@ -198,7 +201,7 @@ fn rate_bytes_s(vm: &mut SourceVm, device: &Setting) -> Option<u64> {
     inbound.max(outbound).checked_mul(1_000)
 }
 
-fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
+fn interface(vm: &mut SourceVm, device: &Setting, boots: bool) -> Result<(), ImportError> {
     let is_trunk = device.peek("vlan/@trunk") == Some("yes") || device.all("vlan/tag").len() > 1;
     let (untagged, trunks) = if !is_trunk {
         let id = device.text("vlan/tag/@id");
@@ -236,6 +239,7 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
         mac: device.text("mac/@address").map(str::to_owned),
         vlan: untagged,
         trunks,
+        boots,
         rate_bytes_s: rate_bytes_s(vm, device),
         mtu: device.number("mtu/@size", "MTU")?,
         link_down: device.text("link/@state") == Some("down"),

@@ -210,3 +210,22 @@ fn a_vm_can_do_without_every_setting_of_level_4() {
     let network = plain.cloud_init.unwrap().network_config;
     assert!(!network.contains(":00:01") && network.contains(":00:02"));
 }
+
+#[test]
+fn network_boot_needs_its_interface_in_the_first_place() {
+    use cluster_model::replicated::state::NetworkBoot;
+
+    use super::super::tuning::Tuning;
+
+    let changed = |old, new| Source::new("proxmox", TUNED.replace(old, new)).vm("");
+    let tuned = Source::new("proxmox", TUNED).vm("");
+    for vm in [
+        changed("order=net0", "order=net1"),
+        changed("bridge=vmbr0,", ""),
+        tuned.without([Tuning::Trunk(0)]),
+    ] {
+        assert_eq!(vm.network_boot, NetworkBoot::Off);
+        let is_note = |line: &String| line.starts_with("booting from the network");
+        assert!(vm.dropped.iter().any(is_note), "{:?}", vm.dropped);
+    }
+}

@@ -2,7 +2,7 @@ use super::*;
 use crate::ids::NodeId;
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::command::operations::OperationCommand;
-use crate::replicated::state::{Desired, Quota};
+use crate::replicated::state::{Backing, Desired, Quota};
 use crate::testing::{World, name, spec};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -123,4 +123,20 @@ fn retention_must_fit_the_limit_on_snapshots() {
         world.refused(hourly(keeping(last, daily)));
     }
     world.done(hourly(keeping(20, 8)));
+}
+
+#[test]
+fn fill_does_not_delay_a_scheduled_snapshot() {
+    let (mut world, vm) = stopped();
+    world.state.vms.get_mut(&vm).unwrap().disks[0].backing = Some(Box::new(Backing {
+        image: name("base"),
+        image_bytes: 1 << 20,
+        digest: "0123456789abcdef".into(),
+        linked: false,
+    }));
+    world.state.vms.reindex();
+    assert!(world.state.preparing_node(world.vm(vm)).is_some());
+    world.done(hourly(keeping(1, 0)));
+    pass_hours(&mut world, 1);
+    assert_eq!(names(&world, vm).len(), 1);
 }
