@@ -75,18 +75,24 @@ pub(super) async fn validate(
         }
     }
     let mut refused = unavailable_tunings(connection, vm).await?;
-    let mut verdict = dry_run(c, connection, &vm.without(refused.keys().copied()), target).await;
+    let mut verdict = dry_run(
+        c,
+        connection,
+        &vm.without_tunings(refused.keys().copied()),
+        target,
+    )
+    .await;
     let all = vm.tunings();
     if verdict.is_err() && refused.len() < all.len() {
         // Add the settings to the plain VM one by one, to find those that the cluster refuses.
         let mut omitted: BTreeSet<Tuning> = all.iter().map(|(tuning, _)| *tuning).collect();
-        verdict = Ok(dry_run(c, connection, &vm.without(omitted.clone()), target).await?);
+        verdict = Ok(dry_run(c, connection, &vm.without_tunings(omitted.clone()), target).await?);
         for (tuning, _) in &all {
             if refused.contains_key(tuning) {
                 continue;
             }
             omitted.remove(tuning);
-            match dry_run(c, connection, &vm.without(omitted.clone()), target).await {
+            match dry_run(c, connection, &vm.without_tunings(omitted.clone()), target).await {
                 Ok(_) => {}
                 // A trunk needs its bridge like any other NIC.
                 Err(CliError::Refused { code, message })
@@ -100,7 +106,7 @@ pub(super) async fn validate(
             }
         }
     }
-    *vm = vm.without(refused.keys().copied());
+    *vm = vm.without_tunings(refused.keys().copied());
     for (tuning, text) in all {
         let line = refused.get(&tuning).map(|why| format!("{text}, {why}"));
         vm.dropped.extend(line);

@@ -100,7 +100,7 @@ impl SourceVm {
     }
 
     /// Returns the VM without these settings.
-    pub(super) fn without(&self, tunings: impl IntoIterator<Item = Tuning>) -> SourceVm {
+    pub(super) fn without_tunings(&self, tunings: impl IntoIterator<Item = Tuning>) -> SourceVm {
         let mut vm = self.clone();
         // In reverse order, NICs are removed last, and from the end.
         for tuning in BTreeSet::from_iter(tunings).into_iter().rev() {

@@ -204,7 +204,7 @@ fn limits_and_compute_options_reach_the_specification() {
 #[test]
 fn a_vm_can_do_without_every_setting_of_level_4() {
     let vm = Source::new("proxmox", TUNED).vm("");
-    let plain = vm.without(vm.tunings().into_iter().map(|(tuning, _)| tuning));
+    let plain = vm.without_tunings(vm.tunings().into_iter().map(|(tuning, _)| tuning));
     assert!(plain.tunings().is_empty());
     assert_eq!((plain.vcpus, plain.nics.len()), (8, 1));
     let network = plain.cloud_init.unwrap().network_config;
@@ -222,7 +222,7 @@ fn network_boot_needs_its_interface_in_the_first_place() {
     for vm in [
         changed("order=net0", "order=net1"),
         changed("bridge=vmbr0,", ""),
-        tuned.without([Tuning::Trunk(0)]),
+        tuned.without_tunings([Tuning::Trunk(0)]),
     ] {
         assert_eq!(vm.network_boot, NetworkBoot::Off);
         let is_note = |line: &String| line.starts_with("booting from the network");
