@@ -67,7 +67,9 @@ def test_errors_are_json(admin: Rest, method: str, path: str, status: int) -> No
 
 
 def comparable(value: Any) -> Any:
-    """Removes measurements, unset fields (`clusterctl` omits some), and its duplicate fields for older scripts."""
+    """Removes measurements, unset fields (`clusterctl` omits some), its duplicate fields and its advice."""
+    if isinstance(value, str):
+        return value.partition(": clusterctl ")[0]
     if isinstance(value, list):
         return [comparable(item) for item in value]
     if not isinstance(value, dict):
