@@ -3,6 +3,7 @@
 mod delete;
 mod files;
 mod key;
+mod progress;
 pub(crate) mod schedule;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use proto::admin::{
 use vm_backup::{BackupError, Listing, Verdict};
 
 use crate::backup_directory::{self, Lock};
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::{Context, operations, span};
 
@@ -148,13 +149,7 @@ impl RetentionArgs {
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::List { vm, place } => {
-            let backups = match &place.dir {
-                Some(directory) => list_directory(directory, vm.as_deref()).await?,
-                None => list_volume(c, &place, vm.unwrap_or_default(), None).await?,
-            };
-            print(c, &backups)
-        }
+        Command::List { vm, place } => list(c, vm.as_deref(), &place).await,
         Command::Verify { backup, place } => verify(c, &backup, place).await,
         Command::Prune {
             vm,
@@ -169,6 +164,23 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Schedule(command) => schedule::run(c, command).await,
     }
+}
+
+async fn list(c: &Context, vm: Option<&str>, place: &LocationArgs) -> Result<ExitCode, CliError> {
+    if let Some(directory) = &place.dir {
+        return print(c, &list_directory(directory, vm).await?);
+    }
+    let (mut connection, vm) = (c.connect().await?, vm.unwrap_or_default());
+    let backups = list_volume(&mut connection, place, vm.to_owned(), None).await?;
+    let code = print(c, &backups)?;
+    if c.output == Format::Table {
+        let open = progress::open_backups(&mut connection).await;
+        for backup in open.iter().filter(|it| vm.is_empty() || it.vm == vm) {
+            let status = progress::status(backup);
+            eprintln!("note: the operation to {} is {status}", backup.description);
+        }
+    }
+    Ok(code)
 }
 
 /// Also lists the subdirectories in which a volume keeps each VM's backups.
@@ -187,12 +199,11 @@ async fn list_directory(directory: &Path, vm: Option<&str>) -> Result<Vec<VmBack
 }
 
 async fn list_volume(
-    c: &Context,
+    connection: &mut Connection,
     place: &LocationArgs,
     vm: String,
     retention: Option<Retention>,
 ) -> Result<Vec<VmBackupView>, CliError> {
-    let mut connection = c.connect().await?;
     let mut request = VmBackupListRequest {
         from: place.volume.clone().unwrap_or_default(),
         vm,
@@ -364,7 +375,7 @@ async fn prune(
 ) -> Result<ExitCode, CliError> {
     let mut local = None;
     let backups = match &place.dir {
-        None => list_volume(c, &place, vm.clone(), Some(retention)).await?,
+        None => list_volume(&mut c.connect().await?, &place, vm.clone(), Some(retention)).await?,
         Some(directory) => {
             let repository = backup_directory::open_existing(directory)?;
             let lock = (!dry_run).then(|| Lock::take(directory, &vm)).transpose()?;

@@ -95,7 +95,7 @@ async fn list(connection: &mut Connection) -> Result<Vec<OperationView>, CliErro
     Ok(reply.into_inner().operations)
 }
 
-fn progress(operation: &OperationView) -> String {
+pub(super) fn progress(operation: &OperationView) -> String {
     let OperationView {
         done_bytes,
         total_bytes,

@@ -29,7 +29,21 @@ test("an encrypted backup is restored in place, and the previous disks return", 
   await openDialog(page, "Remove");
   await submit(page, "Remove");
 
-  await page.goto("/#/vms/kept/backups");
+  await test.step("the VM's tab shows its schedules and a running backup, if it may list them", async () => {
+    await cluster.ctl(..."backup schedule set rare --vm kept --to-volume vol-a --every 366d --keep-last 1".split(" "));
+    const listed = await cluster.json<{ id: string; backup: string }[]>("operation", "list");
+    const ended = listed.find((it) => it.backup === backup.name);
+    const running = { ...ended, id: "op-999", state: "running", done_bytes: 1024, total_bytes: 4096 };
+    await page.route("**/v1/operations", (route) => route.fulfill({ json: { operations: [running] } }));
+    await page.goto("/#/vms/kept/backups");
+    const row = rowOf(page, "Backups in progress", "op-999");
+    await expect(row.getByRole("progressbar")).toHaveAttribute("aria-valuenow", "25");
+    await expect(rowOf(page, "Schedules", "rare")).toContainText("vol-a");
+    await page.route("**/v1/operations", (route) => route.fulfill({ status: 403, json: {} }));
+    await cluster.ctl("backup", "schedule", "remove", "rare");
+    await expect(row).toHaveCount(0);
+  });
+
   await expect(page.getByRole("img", { name: "Encrypted" })).toBeVisible();
   dialog = await openDialog(page, "Restore");
   await field(dialog, "Restore").selectOption("In place of the existing VM");

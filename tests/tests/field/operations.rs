@@ -141,6 +141,11 @@ async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
         cluster.does(&format!("{line} --no-wait")).await?;
         let operation = running(&cluster, kind, has_progress).await?;
         cluster.refuses(line, "is still working on").await?;
+        let list = ["backup", "list", "db", "--volume", "vol-a"];
+        let listed = cluster.ctl(&list).await?.ended(0)?;
+        let is_noted = listed.err.contains("back up db to vol-a is running: ")
+            && listed.err.contains(text(&operation, "id"));
+        ensure!(is_noted == (kind == "backup"), "{listed:?}");
         cluster
             .does(&format!("operation cancel {}", text(&operation, "id")))
             .await?;

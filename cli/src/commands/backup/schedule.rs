@@ -2,9 +2,12 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{ScheduleListRequest, ScheduleSetRequest, ScheduleSpec, ScheduleView};
+use proto::admin::{
+    OperationView, ScheduleListRequest, ScheduleResult, ScheduleSetRequest, ScheduleSpec,
+    ScheduleView,
+};
 
-use super::RetentionArgs;
+use super::{RetentionArgs, progress};
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::value_error::ValueError;
@@ -122,7 +125,7 @@ fn weekday(text: &str) -> Result<u32, ValueError> {
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let (name, spec) = match command {
-        Command::List => return print(c, &list(&mut connection).await?),
+        Command::List => return print(c, &mut connection).await,
         Command::Remove { name } => (name, None),
         Command::Set(args) => {
             // An older server would ignore the field.
@@ -238,7 +241,21 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
     ]
 }
 
-fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> {
+/// Describes a VM's backup by the schedule `name`, if it is overdue or among the `open` ones.
+fn pending_backup(name: &str, result: &ScheduleResult, open: &[OperationView]) -> Option<String> {
+    let (vm, actor) = (&result.vm, format!("schedule/{name}"));
+    let backup = open.iter().find(|it| it.vm == *vm && it.actor == actor);
+    let subject = format!("{name}: the backup of {vm}");
+    match (backup.map(progress::status), result.overdue) {
+        (Some(status), true) => Some(format!("! {subject} is overdue, and still {status}")),
+        (Some(status), false) => Some(format!("{subject} is {status}")),
+        (None, true) => Some(format!("! {subject} is overdue")),
+        (None, false) => None,
+    }
+}
+
+async fn print(c: &Context, connection: &mut Connection) -> Result<ExitCode, CliError> {
+    let schedules = list(connection).await?;
     if c.output == Format::Json || schedules.is_empty() {
         return c.print(&schedules, "no schedules");
     }
@@ -257,7 +274,8 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
         &["NEXT", "VOLUME"],
         schedules.iter().map(row).collect(),
     )?;
-    for schedule in schedules {
+    let open = progress::open_backups(connection).await;
+    for schedule in &schedules {
         let name = &schedule.name;
         for vm in &schedule.absent_vms {
             output::text(format!("! {name}: {vm} was deleted or moved away"))?;
@@ -270,8 +288,8 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
                     result.error
                 ))?;
             }
-            if result.overdue {
-                output::text(format!("! {name}: the backup of {vm} is overdue"))?;
+            if let Some(line) = pending_backup(name, result, &open) {
+                output::text(line)?;
             }
             if !result.verify_error.is_empty() {
                 output::text(format!(
@@ -293,6 +311,40 @@ fn print(c: &Context, schedules: &[ScheduleView]) -> Result<ExitCode, CliError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_open_backup_is_shown_with_its_schedule() {
+        let line = |name: &str, overdue: bool, state: &str, total_bytes: u64| {
+            let result = ScheduleResult {
+                vm: "db".into(),
+                overdue,
+                ..ScheduleResult::default()
+            };
+            let backup = OperationView {
+                id: "op-7".into(),
+                vm: "db".into(),
+                actor: "schedule/nightly".into(),
+                state: state.into(),
+                done_bytes: total_bytes / 4,
+                total_bytes,
+                ..OperationView::default()
+            };
+            pending_backup(name, &result, &[backup]).unwrap_or_default()
+        };
+        assert_eq!(
+            line("nightly", false, "queued", 0),
+            "nightly: the backup of db is queued (op-7)"
+        );
+        assert_eq!(
+            line("nightly", true, "running", 400),
+            "! nightly: the backup of db is overdue, and still running: 25% of 400 B (op-7)"
+        );
+        assert_eq!(
+            line("weekly", true, "running", 400),
+            "! weekly: the backup of db is overdue"
+        );
+        assert_eq!(line("weekly", false, "running", 400), "");
+    }
 
     #[test]
     fn times_and_weekdays_parse_leniently() {

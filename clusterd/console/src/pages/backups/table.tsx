@@ -18,6 +18,7 @@ import { FilesDialog } from "./files";
 import { type Backup, useBackups } from "./load";
 import { ReplacedDisks } from "./replaced";
 import { Verifications } from "./verification";
+import { OpenBackups, useOpenBackups, useSchedulesOf, VmSchedules } from "./vm-status";
 
 export function AllBackups() {
   const query = useBackups();
@@ -66,6 +67,8 @@ export function AllBackups() {
 
 export function VmBackups({ vm }: { vm: Vm }) {
   const query = useBackups(vm.name);
+  const open = useOpenBackups(vm.name);
+  const schedules = useSchedulesOf(vm.name);
   const backUp = (
     <Button small icon={Archive} operation="VmBackupCreate" onClick={() => openDialog(<BackupDialog vm={vm} />)}>
       Back up now
@@ -74,18 +77,20 @@ export function VmBackups({ vm }: { vm: Vm }) {
   return (
     <>
       <Failures query={query} />
-      <Verifications vm={vm.name} />
+      <Verifications vm={vm.name} schedules={schedules} />
+      <OpenBackups backups={open} />
       <Card flush title="Backups" actions={backUp}>
         <Loaded query={query}>
           {({ backups }) => (
             <BackupTable backups={backups} columns={columns(() => true)}>
-              <Empty icon={Archive} title="No backups">
+              <Empty icon={Archive} title={open.length > 0 ? "No completed backups" : "No backups"}>
                 The VM keeps running during a backup. The first one is full, and later ones are incremental.
               </Empty>
             </BackupTable>
           )}
         </Loaded>
       </Card>
+      <VmSchedules schedules={schedules} />
       <ReplacedDisks vm={vm} />
     </>
   );

@@ -1,10 +1,9 @@
 // The results of the scheduled verifications of one VM's backups.
-import { useQuery } from "../../api/query";
+import type { Schema } from "../../api/types";
 import { capitalize, dateTime } from "../../lib/format";
 import { Notice } from "../../ui/states";
 
-export function Verifications({ vm }: { vm: string }) {
-  const schedules = useQuery("ScheduleList", {}, { on: ["schedule.", "operation."] }).data?.schedules ?? [];
+export function Verifications({ vm, schedules }: { vm: string; schedules: Schema<"ScheduleView">[] }) {
   return (
     <>
       {schedules.map(({ name, spec, results }) => {
