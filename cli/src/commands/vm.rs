@@ -82,7 +82,7 @@ pub(crate) enum AllCommands {
     /// Make a VM's disks independent of the images that they were created from.
     ///
     /// This copies the blocks that the disks still share, and works while the VM runs. Afterwards the images can be
-    /// deleted.
+    /// deleted. Start a stopped VM first if you can: otherwise its whole disks are copied, which takes much longer.
     Unlink {
         /// The VM's name.
         name: String,

@@ -18,6 +18,11 @@ test("a linked VM keeps its image until it is unlinked", async ({ admin: page, c
   const card = page.getByRole("region", { name: "Image", exact: true });
   await expect(card).toContainText("Disk 0 is linked to shared-base");
   await expect(cluster.ctl("-y", "image", "delete", "shared-base")).rejects.toThrow("VM thin");
+  await cluster.ctl("vm", "stop", "thin", "--force");
+  await expect(card).toContainText("Starting the VM first is much faster");
+  await cluster.ctl("vm", "start", "thin");
+  await expect(stateOf(page)).toHaveText("Running");
+  await expect(card).not.toContainText("much faster");
   await button(card, "Unlink").click();
   await expect(page.locator("main section", { hasText: "shared-base" })).toHaveCount(0);
   await cluster.ctl("-y", "image", "delete", "shared-base");

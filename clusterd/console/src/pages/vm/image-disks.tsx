@@ -33,6 +33,9 @@ export function ImageDisks({ vm }: { vm: Vm }) {
       {disks.map((disk) => (
         <p key={disk.disk}>{sentence(disk, vm)}</p>
       ))}
+      {canUnlink && !vm.node && (
+        <p class="muted">Unlinking a stopped VM copies its whole disks. Starting the VM first is much faster.</p>
+      )}
       {operation && (
         <Meter
           progress
