@@ -130,6 +130,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the bytes that the guest has received and sent on its current NICs that have no tap.
+    fn relayed_bytes(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
     /// Returns the NBD exports, if this monitor exports disks instead of running a guest.
     fn exports(&self) -> Option<Arc<[Export]>> {
         None

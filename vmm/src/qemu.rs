@@ -287,6 +287,10 @@ impl Hypervisor for QemuDriver {
         Some(self.guest.links().names())
     }
 
+    fn relayed_bytes(&self) -> (u64, u64) {
+        self.guest.links().relayed_bytes()
+    }
+
     fn console(&self) -> &Arc<Console> {
         &self.console
     }

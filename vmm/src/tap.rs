@@ -229,6 +229,11 @@ impl PluggedTap {
         }
     }
 
+    /// The bytes that the guest has received and sent through that relay. The kernel counts those of a real tap.
+    pub(crate) fn relayed_bytes(&self) -> (u64, u64) {
+        self.relay.as_ref().map_or((0, 0), Relay::traffic)
+    }
+
     /// The name of the interface; empty on the NAT network.
     pub(crate) fn name(&self) -> &str {
         &self.name

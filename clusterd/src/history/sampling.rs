@@ -174,8 +174,10 @@ fn measure(old: &Counters, new: &Counters, pressure: &Pressure) -> Vec<(Subject,
             vm.usage.memory_resident_bytes as f32,
             rate(before.usage.disk_read_bytes, vm.usage.disk_read_bytes),
             rate(before.usage.disk_written_bytes, vm.usage.disk_written_bytes),
-            traffic(&before.taps, &vm.taps, |it| it.received),
-            traffic(&before.taps, &vm.taps, |it| it.sent),
+            traffic(&before.taps, &vm.taps, |it| it.received)
+                + rate(before.usage.net_received_bytes, vm.usage.net_received_bytes),
+            traffic(&before.taps, &vm.taps, |it| it.sent)
+                + rate(before.usage.net_sent_bytes, vm.usage.net_sent_bytes),
         ];
         samples.push((Subject::Vm(*id), values(&measured)));
         for (disk, counters) in &vm.disks {
@@ -264,6 +266,15 @@ mod tests {
         assert_eq!(samples, expected);
         let starved = measure(&counters(10, 7), &counters(12, 7), &pressure(9_000));
         assert_eq!(starved[0].1[..2], [0.5, 0.5]);
+    }
+
+    #[test]
+    fn relayed_traffic_adds_to_that_of_the_taps() {
+        let mut new = counters(12, 7);
+        let usage = &mut new.vms.get_mut(&VmId(2)).unwrap().usage;
+        (usage.net_received_bytes, usage.net_sent_bytes) = (200, 20);
+        let samples = measure(&counters(10, 7), &new, &pressure(0));
+        assert_eq!(samples[0].1[5..7], [130.0, 11.0]);
     }
 
     #[test]

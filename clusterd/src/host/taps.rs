@@ -1,6 +1,6 @@
 //! Reads the traffic counters of the VMs' tap devices.
 //!
-//! A monitor cannot count traffic: QEMU or vhost-net moves the frames, and the sandbox hides the host's interfaces.
+//! A monitor cannot count a tap's traffic: QEMU or vhost-net moves the frames, and the sandbox hides the host's interfaces.
 
 use std::collections::BTreeMap;
 use std::fs;

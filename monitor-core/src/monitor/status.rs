@@ -145,9 +145,12 @@ impl Monitor {
 
     fn usage(&self) -> wire::Usage {
         let host = self.machine.usage();
+        let (net_received_bytes, net_sent_bytes) = self.machine.relayed_bytes();
         let mut usage = wire::Usage {
             cpu_ns: host.cpu_ns,
             memory_resident_bytes: host.memory_resident_bytes,
+            net_received_bytes,
+            net_sent_bytes,
             ..Default::default()
         };
         for disk in self.machine.current_disks() {

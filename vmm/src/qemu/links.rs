@@ -123,6 +123,12 @@ impl Links {
         self.all.iter().map(name).collect()
     }
 
+    /// The bytes that the guest has received and sent on the NAT network.
+    pub(crate) fn relayed_bytes(&self) -> (u64, u64) {
+        let each = self.all.iter().map(|link| link.tap.relayed_bytes());
+        each.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+    }
+
     /// Warns if a connected NIC runs without vhost-net.
     pub(crate) fn vhost_warning(&self) -> Option<String> {
         let mut links = self.connected();

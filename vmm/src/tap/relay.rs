@@ -36,6 +36,10 @@ struct LinkState {
     is_up: AtomicBool,
     /// 0 means unlimited.
     rate_bytes_s: AtomicU64,
+    /// The bytes of the frames that were forwarded to the guest.
+    received: AtomicU64,
+    /// The bytes of the frames that were forwarded from the guest.
+    sent: AtomicU64,
 }
 
 /// Connects to the NAT network as the NIC `mac`.
@@ -77,8 +81,9 @@ impl Relay {
         let link = self.link.clone();
         self.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             let ((from_qemu, to_qemu), (from_switch, to_switch)) = (qemu.split(), switch.split());
-            let sent = link.forward(from_qemu, to_switch);
-            if let Err(error) = tokio::try_join!(sent, link.forward(from_switch, to_qemu)) {
+            let sent = link.forward(from_qemu, to_switch, &link.sent);
+            let received = link.forward(from_switch, to_qemu, &link.received);
+            if let Err(error) = tokio::try_join!(sent, received) {
                 tracing::info!(%error, "a connection to the NAT network has ended");
             }
         })));
@@ -92,6 +97,12 @@ impl Relay {
     pub(crate) fn set_rate(&self, rate_bytes_s: Option<u64>) {
         (self.link.rate_bytes_s).store(rate_bytes_s.unwrap_or(0), Ordering::SeqCst);
     }
+
+    /// The bytes that the guest has received and sent.
+    pub(crate) fn traffic(&self) -> (u64, u64) {
+        let received = self.link.received.load(Ordering::Relaxed);
+        (received, self.link.sent.load(Ordering::Relaxed))
+    }
 }
 
 impl LinkState {
@@ -99,6 +110,7 @@ impl LinkState {
         &self,
         from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
+        forwarded: &AtomicU64,
     ) -> io::Result<()> {
         let (mut from, mut due) = (BufReader::new(from), Instant::now());
         loop {
@@ -112,6 +124,7 @@ impl LinkState {
                 }
             }
             if self.is_up.load(Ordering::SeqCst) {
+                forwarded.fetch_add(frame.len() as u64 - 4, Ordering::Relaxed);
                 to.write_all(&frame).await?;
             }
         }
@@ -128,9 +141,26 @@ mod tests {
         for (is_up, expected) in [(false, &[][..]), (true, &frame[..])] {
             link.is_up.store(is_up, Ordering::SeqCst);
             let mut passed = Vec::<u8>::new();
-            let ended = link.forward(&frame[..], &mut passed).await.unwrap_err();
+            let forwarding = link.forward(&frame[..], &mut passed, &link.sent);
+            let ended = forwarding.await.unwrap_err();
             assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
             assert_eq!(passed, expected);
         }
+        assert_eq!(link.sent.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test]
+    async fn traffic_is_counted_as_the_guest_sees_it() -> io::Result<()> {
+        let (mut guest, qemu) = tokio::net::UnixStream::pair()?;
+        let (mut network, switch) = tokio::net::UnixStream::pair()?;
+        let mut relay = Relay::new(qemu.into_std()?, switch.into_std()?);
+        relay.set_link(true);
+        relay.start()?;
+        network.write_all(&[0, 0, 0, 3, 7, 7, 7]).await?;
+        guest.write_all(&[0, 0, 0, 1, 7]).await?;
+        read_frame(&mut guest).await?;
+        read_frame(&mut network).await?;
+        assert_eq!(relay.traffic(), (3, 1));
+        Ok(())
     }
 }
