@@ -14,6 +14,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, Parser};
 
 use crate::Args;
+use crate::commands::explain::errors::ERROR_CODES;
 
 const REFERENCE: &str = "docs/reference/cli.md";
 
@@ -77,6 +78,42 @@ fn every_link_resolves() {
         }
     }
     assert!(count > 100 && broken.is_empty(), "{broken:#?}");
+}
+
+/// Lists the files at or below `path`.
+fn sources(path: PathBuf) -> Vec<PathBuf> {
+    match path.read_dir() {
+        Ok(entries) => entries.flat_map(|it| sources(it.unwrap().path())).collect(),
+        Err(_) => vec![path],
+    }
+}
+
+#[test]
+fn no_message_points_to_a_moved_page() {
+    let places = [
+        "cli/src",
+        "cluster-model/src",
+        "clusterd/src",
+        "clusterd/web/src",
+        "deploy/clusterd.toml",
+        "monitor-core/src",
+        "proto/proto",
+        "storage-broker/src",
+        "vmm/src",
+    ];
+    let files = places.iter().flat_map(|it| sources(root().join(it)));
+    let read = |file: PathBuf| String::from_utf8_lossy(&std::fs::read(file).unwrap()).into_owned();
+    let mut texts: Vec<String> = files.map(read).collect();
+    let explained = ERROR_CODES.iter().filter_map(|code| code.manual);
+    texts.extend(explained.map(|page| format!("docs/{page}")));
+    let mut moved = pages();
+    moved.retain(|(_, text)| text.starts_with("Moved to "));
+    assert!(!moved.is_empty());
+    for (page, _) in moved {
+        let page = page.strip_prefix(root()).unwrap().to_str().unwrap();
+        let is_named = texts.iter().any(|text| text.contains(page));
+        assert!(!is_named, "{page} has moved; name its new page instead");
+    }
 }
 
 /// Splits a shell command into words, up to a comment, an operator or an explanation after two spaces.

@@ -273,7 +273,7 @@ impl Hypervisor for QemuDriver {
                 .with_variables(|store| needed.is_missing_from(store))
         {
             warnings.push(format!(
-                "Secure Boot lacks the certificate {}, which new boot loaders need; see \"Secure Boot certificates\" in docs/guests.md",
+                "Secure Boot lacks the certificate {}, which new boot loaders need; see \"Secure Boot certificates\" in docs/how-to/guests.md",
                 needed.name
             ));
         }

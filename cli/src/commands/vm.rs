@@ -114,7 +114,7 @@ Examples:
     Create(Box<create::CreateArgs>),
     /// Create or update VMs from a YAML or JSON file.
     ///
-    /// docs/vm-spec.md describes the file's fields.
+    /// docs/reference/vm-spec.md describes the file's fields.
     #[command(after_help = "\
 Examples:
   clusterctl vm show web -o yaml > web.yaml

@@ -40,6 +40,16 @@ pub fn ignored_options(
                 node.name
             ));
     }
+    let qemu = source.and_then(|node| node.facts.qemu.as_ref());
+    let has_several_ram_blocks =
+        !vm.hotplug.added.dimms_mib.is_empty() || vm.spec.compute().numa_nodes > Some(1);
+    if has_several_ram_blocks && qemu.is_some_and(|facts| !facts.qemu.kvm) {
+        ignored.push(format!(
+            "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which is aborted soon after the maximum downtime of {} ms; allow a longer downtime: clusterctl vm set {} --downtime-max-ms 30000",
+            asked.in_force(vm, state).blackout_max_ms(),
+            vm.name
+        ));
+    }
     let mut nodes = source.into_iter().chain(destination);
     if transport == Some(Transport::Rdma)
         && let Some(node) =
@@ -73,6 +83,25 @@ pub fn ignored_options(
 mod tests {
     use super::*;
     use crate::testing::{World, pc, qemu};
+
+    #[test]
+    fn a_pause_for_the_whole_migration_is_reported() {
+        for (kvm, dimms_mib, count) in [
+            (true, vec![128], 0),
+            (false, vec![], 0),
+            (false, vec![128], 1),
+        ] {
+            let mut facts = qemu(10);
+            facts.qemu.kvm = kvm;
+            let mut world = World::with_qemus(&[Some(facts.clone()), Some(facts)]);
+            let id = world.running_with("a", pc(|_| {}), NodeId(1));
+            let mut vm = world.vm(id).clone();
+            vm.hotplug.added.dimms_mib = dimms_mib;
+            let found = ignored_options(&world.state, &vm, NodeId(2), &MigrationOptions::default());
+            assert_eq!(found.len(), count, "{found:?}");
+            assert!(found.iter().all(|it| it.contains("--downtime-max-ms")));
+        }
+    }
 
     #[test]
     fn only_unsupported_requests_are_reported() {

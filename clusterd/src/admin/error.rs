@@ -187,6 +187,18 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
     status(code, stable, words)
 }
 
+/// Like [`rejected`], for a change to a VM's definition, which needs capacity only to grow a running VM.
+pub(super) fn redefinition_rejected(state: &ClusterState, rejection: &Rejection) -> Status {
+    if !matches!(rejection, Rejection::NoRoom { .. }) {
+        return rejected(state, rejection);
+    }
+    let message = format!(
+        "{}; the amount needed is the addition with its overhead; migrate the VM first, or stop other VMs on its node; see: clusterctl node list",
+        rejection.in_words(state)
+    );
+    status(Code::ResourceExhausted, "E-ROOM", message)
+}
+
 fn trust(refusal: &TrustRefusal) -> (Code, &'static str) {
     match refusal {
         TrustRefusal::JoinTokenWrong
@@ -214,6 +226,20 @@ fn trust(refusal: &TrustRefusal) -> (Code, &'static str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_addition_has_its_own_advice() {
+        let rejection = Rejection::NoRoom {
+            node: cluster_model::NodeId(3),
+            what: "memory (MiB)".into(),
+            needs: 3_598,
+            free: 3_310,
+        };
+        let refused = redefinition_rejected(&ClusterState::default(), &rejection);
+        let expected = "3310 free; the amount needed is the addition with its overhead; migrate";
+        assert!(has_code(&refused, "E-ROOM"));
+        assert!(refused.message().contains(expected), "{refused}");
+    }
 
     #[test]
     fn only_similar_names_are_suggested() {

@@ -21,7 +21,7 @@ use tonic::Status;
 pub(super) use self::streams::EXPIRY_CHECK;
 use super::backend::Backend;
 pub(super) use super::error::name;
-use super::error::{invalid, not_found, rejected};
+use super::error::{invalid, not_found, redefinition_rejected, rejected};
 use super::pipeline::grpc_service;
 use super::principal::Principal;
 use super::views;
@@ -201,6 +201,10 @@ impl AdminService {
         state
             .may_write(&command)
             .map_err(|rejection| rejected(&state, &rejection))?;
+        let to_status = match command {
+            Command::DefineVm { .. } => redefinition_rejected,
+            _ => rejected,
+        };
         let envelope = Envelope {
             request: RequestId(request.to_owned()),
             actor: change.actor.clone(),
@@ -216,7 +220,7 @@ impl AdminService {
             .propose(envelope.sanitized(), change.principal.credential())
             .await?
             .into_result()
-            .map_err(|rejection| rejected(&self.state(), &rejection))
+            .map_err(|rejection| to_status(&self.state(), &rejection))
     }
 }
 

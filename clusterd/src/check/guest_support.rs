@@ -59,7 +59,7 @@ fn secure_boot(missing: Result<Vec<String>, HelperError>, is_used: bool) -> Find
         Ok(names) if is_used => Finding::warning(
             NAME,
             format!("the firmware lacks {names}: new boot loaders will not start"),
-            "upgrade ovmf or edk2-ovmf, or add them: see \"Secure Boot certificates\" in docs/guests.md",
+            "upgrade ovmf or edk2-ovmf, or add them: see \"Secure Boot certificates\" in docs/how-to/guests.md",
         ),
         Ok(names) => Finding::ok(
             NAME,

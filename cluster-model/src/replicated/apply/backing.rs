@@ -220,7 +220,7 @@ impl ClusterState {
         Some(text!(ImageBacksDisks, name, users))
     }
 
-    /// Names the VMs and files that [`ClusterState::image_backs_disks`] counts; `None` if there are none.
+    /// Lists the remedy for each VM and file that [`ClusterState::image_backs_disks`] counts; `None` if there are none.
     pub(super) fn image_users(&self, name: &Name, counts: fn(&Backing) -> bool) -> Option<String> {
         let own = Backing::of(name, self.images.get(name)?, false)?;
         let is_it =

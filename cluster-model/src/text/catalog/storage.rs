@@ -74,11 +74,12 @@ messages! {
     AdoptedDiskNeedsImage(path, digest)
         "{path} is incomplete without the image whose checksum begins with {digest}; import that image first"
     FileIsBlockMap(path, disk) "{path} is the block map of {disk}, and is deleted with that disk"
-    ImageBacksDisks(name, users)
-        "image {name} holds data of linked disks: {users}; unlink or delete them first"
-    BackedVm(vm) "VM {vm}"
-    BackedKeptFile(path, volume) "{path} (kept on {volume})"
-    BackedTrashedFile(path, volume) "{path} (in the trash of {volume})"
+    ImageBacksDisks(name, users) "image {name} holds data of linked disks; first {users}"
+    BackedVm(vm) "unlink or delete VM {vm} (clusterctl vm unlink {vm})"
+    BackedKeptFile(path, volume)
+        "delete the kept file {path} from {volume} (clusterctl volume delete-file {volume} {path})"
+    BackedTrashedFile(path, volume)
+        "empty {path} from the trash of {volume} (clusterctl volume trash empty {volume} {path})"
     BackedOthers(count) "and {count} more"
     NoBackedDisk(vm) "no disk of {vm} depends on an image"
     FillNeedsRunningVm(vm) "{vm} is stopped; start it, or move its disks to one volume"
@@ -88,7 +89,7 @@ messages! {
     FillAwaitsStart(name)
         "a disk of {name} is incomplete, and on shared storage without a fence it is filled only while the VM runs; start the VM, or run: clusterctl vm unlink {name}"
     FillImageDeleted(name) "the fill of {name} cannot be cancelled, because its image was deleted"
-    RetiredImageLabel(users) "a deleted image (still needed by {users})"
+    RetiredImageLabel(users) "a deleted image (to release it, {users})"
     FillAwaitsOperation(name) "another operation on {name} has not ended"
 
     // apply/images.rs

@@ -35,8 +35,8 @@ messages! {
     VmRedefined(vm, changes) "{vm}: {changes}"
 
     // limits/compute.rs
-    AboveMaxVcpus(vcpus, max) "{vcpus} exceeds the VM's maximum of {max}; raise max_vcpus too, which applies at the next start"
-    AboveMaxMemory(memory_mib, max) "{memory_mib} MiB exceeds the VM's maximum of {max} MiB; raise max_memory_mib too, which applies at the next start"
+    AboveMaxVcpus(vcpus, max) "{vcpus} exceeds the VM's maximum of {max}; raise its maximum vCPUs too (--max-cpu), which applies at the next start"
+    AboveMaxMemory(memory_mib, max) "{memory_mib} MiB exceeds the VM's maximum of {max} MiB; raise its maximum memory too (--max-memory), which applies at the next start"
     TopologyMismatch(sockets, cores, threads, total)
         "sockets × cores × threads is {sockets} × {cores} × {threads}, but must equal {total}: the number of vCPUs, or their maximum if one is set"
     NumaNeedsSockets(sockets, nodes) "{nodes} NUMA nodes need a multiple of {nodes} sockets, not {sockets}"

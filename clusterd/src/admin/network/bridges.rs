@@ -59,8 +59,10 @@ impl AdminService {
             if let (Some(vm), Ok(node)) =
                 (vm_named(state, &planned.vm), node_named(state, &planned.to))
             {
-                let ignored = ignored_options(state, vm, node.id, &Default::default());
-                warnings.extend(ignored.iter().map(|text| format!("{}: {text}", vm.name)));
+                if planned.how == "live" {
+                    let ignored = ignored_options(state, vm, node.id, &Default::default());
+                    warnings.extend(ignored.iter().map(|text| format!("{}: {text}", vm.name)));
+                }
                 let nics = vm.spec.nics.iter();
                 let used = nics.map(|nic| bridges::port(state, nic, node.id));
                 ports.entry(node.id).or_default().extend(used);

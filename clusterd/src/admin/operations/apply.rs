@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::OperationsService;
 use super::copies::desired;
-use crate::admin::error::{invalid, rejected, status};
+use crate::admin::error::{invalid, redefinition_rejected, rejected, status};
 use crate::admin::service::{ChangeRequest, name, parse_change};
 use crate::admin::vm::spec;
 use crate::admin::{Principal, views};
@@ -258,7 +258,7 @@ impl OperationsService {
                 .await?;
             let next = LogIndex(state.applied.0 + 1);
             let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
-            let after = after.map_err(|why| rejected(&state, &why))?;
+            let after = after.map_err(|why| redefinition_rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
             if after.hotplug.added != vm.hotplug.added {
                 let command = Command::DefineVm {

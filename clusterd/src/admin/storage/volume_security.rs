@@ -77,7 +77,7 @@ impl Security {
         }
         let mut notices = vec![
             "WARNING: AUTH_SYS over plain TCP stops stale nodes, but not attackers: any host that reaches the server can impersonate a node, and any host on the path can read and modify the disks",
-            "         isolate the storage network and restrict the export to the nodes (docs/nfs-security.md)",
+            "         isolate the storage network and restrict the export to the nodes (docs/how-to/nfs-security.md)",
         ];
         match (self.off, offers_tls) {
             (true, true) => notices.push(

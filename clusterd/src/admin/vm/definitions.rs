@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{mac_addresses, printable, san, scheduling_policy, spec, test_guest, validation};
 use crate::admin::access::{teams, user_data};
-use crate::admin::error::{invalid, rejected};
+use crate::admin::error::{invalid, redefinition_rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, vm_named};
 use crate::admin::views;
@@ -71,7 +71,7 @@ impl AdminService {
         if request.dry_run {
             let would =
                 state.redefinition(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
-            let would = would.map_err(|rejection| rejected(&state, &rejection))?;
+            let would = would.map_err(|why| redefinition_rejected(&state, &why))?;
             return Ok(VmReply {
                 vm: Some(views::vm(&state, &Default::default(), &would)),
             });

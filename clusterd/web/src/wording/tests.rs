@@ -42,6 +42,14 @@ fn advice_becomes_words_or_is_removed() {
             "it failed; reboot the host; remove the node",
         ),
         (
+            "a deleted image (to release it, empty a.raw from the trash of v (clusterctl volume trash empty v a.raw))",
+            "a deleted image (to release it, empty a.raw from the trash of v)",
+        ),
+        (
+            "raise its maximum vCPUs too (--max-cpu), which applies at the next start",
+            "raise its maximum vCPUs too, which applies at the next start",
+        ),
+        (
             "web is on n1 under t7 since entry #279 (start)",
             "web is on n1 (start)",
         ),

@@ -18,6 +18,8 @@ use crate::schema::{Block, elements, is_unknown, text};
 
 /// The smallest disk that the cluster accepts.
 const DISK_BYTES_MIN: u64 = 64 << 10;
+/// The `path` of a disk that is a whole block device.
+const DEVICE_PATH: &str = "device";
 
 pub struct Vm;
 
@@ -62,14 +64,30 @@ impl Resource for Vm {
             );
             return Err(Error::invalid("protected", problem));
         }
-        power::stop(client, &path)?;
         let (keeps, purges) = (
             prior["on_destroy"] == "keep",
             prior["on_destroy"] == "purge",
         );
+        match purges && !may_survive_purge(&vm.json) {
+            true => power::power_off(client, &path)?,
+            false => power::stop(client, &path)?,
+        }
         let path = format!("{path}?keep_disks={keeps}&purge={purges}");
         client.delete(&path, Condition::Unchanged(&vm.etag))
     }
+}
+
+/// Whether a purge may leave storage that the guest writes to: a device, a LUN, or a disk that is being detached.
+fn may_survive_purge(view: &Value) -> bool {
+    let spec = &view["spec"];
+    let survives = |disk: &Value| {
+        let is_same = |it: &Value| it["volume"] == disk["volume"] && it["path"] == disk["path"];
+        let stays = view["next"].is_null() || elements(&view["next"]["disks"]).iter().any(is_same);
+        disk["path"] == DEVICE_PATH || !stays
+    };
+    elements(&spec["disks"]).iter().any(survives)
+        || !elements(&spec["san"]["luns"]).is_empty()
+        || !elements(&view["hotplugging"]).is_empty()
 }
 
 fn find(client: &Client, id: &Value) -> Result<Option<Reply>> {

@@ -13,7 +13,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Check `clusterctl cluster ca show`. Let `cluster init` or a root rotation finish, then retry.",
         ],
-        manual: Some("security.md#certificates"),
+        manual: Some("concepts/security.md#certificates"),
     },
     ErrorCode {
         name: "E-DENIED",
@@ -24,7 +24,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "A directory or OIDC user is in no group that has a role.",
         ],
         next_steps: &["Ask an administrator for a suitable token (`clusterctl token create`)."],
-        manual: Some("security.md#access-control"),
+        manual: Some("concepts/security.md#access-control"),
     },
     ErrorCode {
         name: "E-JOINTOKEN",
@@ -36,7 +36,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Run `clusterctl node add NAME` again with the name in the new node's configuration, and use the new \
              token.",
         ],
-        manual: Some("operations.md#add-a-node"),
+        manual: Some("how-to/maintenance.md#add-a-node"),
     },
     ErrorCode {
         name: "E-PROVIDER",
@@ -61,7 +61,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "`clusterctl cluster ca show` lists the nodes with old certificates. Start or remove them, and wait \
              until only one root is listed.",
         ],
-        manual: Some("security.md#certificates"),
+        manual: Some("concepts/security.md#certificates"),
     },
     ErrorCode {
         name: "E-SHOWN",
@@ -112,7 +112,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "On a node, run `sudo clusterctl token create USER --role ROLE`. Then repeat `clusterctl context \
              add`.",
         ],
-        manual: Some("security.md#authentication"),
+        manual: Some("concepts/security.md#authentication"),
     },
     ErrorCode {
         name: "E-TRUST",
@@ -129,6 +129,6 @@ pub(super) const CODES: &[ErrorCode] = &[
              cluster ca show` on a node.",
             "After a root rotation, create a new token, or run `clusterctl login --ca-sha256 HEX` with the new root.",
         ],
-        manual: Some("security.md#certificates"),
+        manual: Some("concepts/security.md#certificates"),
     },
 ];

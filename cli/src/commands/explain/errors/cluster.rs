@@ -14,7 +14,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "For a damaged file, use another one: each node keeps its own (`clusterctl cluster backup list`).",
             "Otherwise, check the path, permissions and free space on the node that received the request.",
         ],
-        manual: Some("disaster-recovery.md#back-up-the-cluster-state"),
+        manual: Some("how-to/disaster-recovery.md#back-up-the-cluster-state"),
     },
     ErrorCode {
         name: "E-DRAIN",
@@ -28,7 +28,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              VMs, and drain again.",
             "`clusterctl uncordon NODE` cancels a drain.",
         ],
-        manual: Some("operations.md#patch-a-host"),
+        manual: Some("how-to/maintenance.md#patch-a-host"),
     },
     ErrorCode {
         name: "E-INITIALISED",
@@ -39,7 +39,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Check `clusterctl status` on that node. To reuse a removed node, reset it as the manual describes.",
         ],
-        manual: Some("operations.md#rejoin-a-removed-node"),
+        manual: Some("how-to/maintenance.md#rejoin-a-removed-node"),
     },
     ErrorCode {
         name: "E-LEAVING",
@@ -49,7 +49,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Follow it with `clusterctl node list`, and check that the other voters are up.",
             "`clusterctl uncordon NODE` cancels it.",
         ],
-        manual: Some("operations.md#remove-a-node"),
+        manual: Some("how-to/maintenance.md#remove-a-node"),
     },
     ErrorCode {
         name: "E-LEVEL",
@@ -62,7 +62,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check `clusterctl cluster upgrade status`. Upgrade all nodes, then run `clusterctl cluster upgrade \
              finalize`.",
         ],
-        manual: Some("upgrade.md#rolling-upgrade"),
+        manual: Some("how-to/upgrade.md#rolling-upgrade"),
     },
     ErrorCode {
         name: "E-LOOPBACK",
@@ -72,7 +72,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Set `listen` to the host's management address, restart `clusterd`, and repeat `cluster init`.",
             "For a cluster on this host only, add `--loopback`.",
         ],
-        manual: Some("install.md"),
+        manual: Some("how-to/install.md"),
     },
     ErrorCode {
         name: "E-MAIL",
@@ -99,7 +99,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              the node.",
             "If that cluster still lists a wiped node, run `clusterctl node remove NAME` there first.",
         ],
-        manual: Some("install.md"),
+        manual: Some("how-to/install.md"),
     },
     ErrorCode {
         name: "E-NODE",
@@ -116,7 +116,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              uncordon NODE`.",
             "Drain a node before you remove it.",
         ],
-        manual: Some("operations.md"),
+        manual: Some("how-to/maintenance.md"),
     },
     ErrorCode {
         name: "E-NOQUORUM",
@@ -131,14 +131,14 @@ pub(super) const CODES: &[ErrorCode] = &[
             "A change may still have been applied. Repeating it is safe if both attempts have the same \
              `--request-id`.",
         ],
-        manual: Some("high-availability.md#quorum"),
+        manual: Some("concepts/failover.md#quorum"),
     },
     ErrorCode {
         name: "E-NOREPORTS",
         meaning: "The node cannot get the current load and health reports that a plan needs.",
         causes: &["Only the leader has these reports, and it is unreachable or being elected."],
         next_steps: &["Retry in a few seconds. If the error persists, check `clusterctl status`."],
-        manual: Some("high-availability.md#quorum"),
+        manual: Some("concepts/failover.md#quorum"),
     },
     ErrorCode {
         name: "E-QUORUM",
@@ -148,14 +148,14 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check `clusterctl status` and `clusterctl image list`. If the image is not complete, import it \
              again.",
         ],
-        manual: Some("high-availability.md#quorum"),
+        manual: Some("concepts/failover.md#quorum"),
     },
     ErrorCode {
         name: "E-REMOVED",
         meaning: "A node that was removed from the cluster tried to contact it. Only nodes receive this code.",
         causes: &["The host came back after `node remove`, with its old data directory."],
         next_steps: &["Stop `clusterd` on that host, or reset the node and join it again."],
-        manual: Some("operations.md#rejoin-a-removed-node"),
+        manual: Some("how-to/maintenance.md#rejoin-a-removed-node"),
     },
     ErrorCode {
         name: "E-SETTING",
@@ -168,7 +168,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "`clusterctl explain NAME` gives the allowed values. Change dependent settings in one `cluster set` \
              command.",
         ],
-        manual: Some("settings.md"),
+        manual: Some("reference/settings.md"),
     },
     ErrorCode {
         name: "E-TOKENS",
@@ -177,7 +177,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "The cluster-wide counter, which every change of ownership advances, has reached 2^30.",
         ],
         next_steps: &["Back up the VMs, and restore them into a new cluster."],
-        manual: Some("backup.md"),
+        manual: Some("how-to/backup.md"),
     },
     ErrorCode {
         name: "E-VERSION",
@@ -189,6 +189,6 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Compare the versions with `clusterctl cluster upgrade status`, and upgrade the older node.",
         ],
-        manual: Some("upgrade.md#rolling-upgrade"),
+        manual: Some("how-to/upgrade.md#rolling-upgrade"),
     },
 ];

@@ -13,7 +13,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "See `clusterctl ha status` and `clusterctl capacity`. Add a node, or stop or shrink VMs.",
             "To accept the risk, use `vm start --skip-admission`, or set `admission_policy` to `warn`.",
         ],
-        manual: Some("high-availability.md#admission-control"),
+        manual: Some("how-to/high-availability.md#admission-control"),
     },
     ErrorCode {
         name: "E-CLAIM",
@@ -35,7 +35,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "It lacks features that the guest received at its start, for example with `--cpu-model host`.",
         ],
         next_steps: &["Choose another node, or stop the VM and start it there."],
-        manual: Some("guests.md#virtual-hardware"),
+        manual: Some("reference/virtual-hardware.md#profiles-and-devices"),
     },
     ErrorCode {
         name: "E-FENCE",
@@ -48,7 +48,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              vm start NAME` for this VM only.",
             "To automate this, configure a fence agent.",
         ],
-        manual: Some("high-availability.md#fencing"),
+        manual: Some("how-to/high-availability.md#fencing"),
     },
     ErrorCode {
         name: "E-MIGRATING",
@@ -57,7 +57,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Wait for it (`clusterctl migration watch ID`), or cancel it (`clusterctl migration cancel ID`).",
         ],
-        manual: Some("migration.md"),
+        manual: Some("how-to/migration.md"),
     },
     ErrorCode {
         name: "E-MIGRATION",
@@ -67,7 +67,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "A migration that you waited for as an operation failed, for example because it did not converge.",
         ],
         next_steps: &["`clusterctl migration show ID` gives its state and the reason."],
-        manual: Some("troubleshooting.md#migrations"),
+        manual: Some("runbooks.md#migrations"),
     },
     ErrorCode {
         name: "E-NOPLACE",
@@ -80,7 +80,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "The message gives each node's reason. `clusterctl migrate NAME --to NODE --dry-run` lists every \
              failed check for one node.",
         ],
-        manual: Some("placement.md"),
+        manual: Some("how-to/placement.md"),
     },
     ErrorCode {
         name: "E-QUOTA",
@@ -106,19 +106,20 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "See `clusterctl remote show NAME` and `clusterctl migration list`. Try a move with `migrate --check`.",
         ],
-        manual: Some("moving-between-clusters.md"),
+        manual: Some("how-to/moving-between-clusters.md"),
     },
     ErrorCode {
         name: "E-ROOM",
         meaning: "There is not enough memory or vCPU capacity for the VM.",
         causes: &[
             "The chosen node is full, or the VM is larger than any node. A QEMU guest counts with its overhead.",
+            "The node of a running VM has no capacity for added memory or vCPUs. Migrate the VM first, or stop others.",
         ],
         next_steps: &[
             "Compare the nodes with `clusterctl node list`. `clusterctl why vm/NAME` gives each node's reason.",
             "Choose another node, stop or shrink VMs, or add a node. For vCPUs, you can raise `cpu_overcommit`.",
         ],
-        manual: Some("placement.md#capacity"),
+        manual: Some("concepts/scheduling.md#capacity"),
     },
     ErrorCode {
         name: "E-RULE",
@@ -130,7 +131,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Choose another node, or change or remove the rule (`clusterctl rule list`).",
         ],
-        manual: Some("placement.md#placement-rules"),
+        manual: Some("how-to/placement.md#placement-rules"),
     },
     ErrorCode {
         name: "E-SAMENODE",
@@ -142,6 +143,6 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Choose another node, or omit `--to`. To move only the disks, use `clusterctl vm move-storage`.",
         ],
-        manual: Some("migration.md"),
+        manual: Some("how-to/migration.md"),
     },
 ];

@@ -13,7 +13,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Use `HOST:PORT`, `[IPV6]:PORT` or an absolute path. Separate several servers with commas.",
         ],
-        manual: Some("operations.md#connect-to-a-cluster"),
+        manual: Some("how-to/access.md#connect-to-a-cluster"),
     },
     ErrorCode {
         name: "E-BUSY",
@@ -38,7 +38,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Read `clusterctl operation show ID`, and repeat the command if you still need it.",
         ],
-        manual: Some("server-operations.md"),
+        manual: Some("concepts/operations.md"),
     },
     ErrorCode {
         name: "E-CONFIRM",
@@ -63,7 +63,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "On a node, use `sudo`.",
             "If the connection broke during a change, check whether the change was applied before you repeat it.",
         ],
-        manual: Some("networks.md#firewall-ports"),
+        manual: Some("how-to/networks.md#firewall-ports"),
     },
     ErrorCode {
         name: "E-EXISTS",
@@ -93,7 +93,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              command.",
             "`journalctl -u clusterd` on the node may have details.",
         ],
-        manual: Some("server-operations.md#failures"),
+        manual: Some("concepts/operations.md#failures"),
     },
     ErrorCode {
         name: "E-INTERNAL",
@@ -207,6 +207,6 @@ pub(super) const CODES: &[ErrorCode] = &[
              `clusterctl operation wait ID`.",
             "Power off an unresponsive guest with `clusterctl vm stop NAME --force`.",
         ],
-        manual: Some("server-operations.md"),
+        manual: Some("concepts/operations.md"),
     },
 ];

@@ -16,7 +16,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Remove a damaged backup with `clusterctl backup delete`.",
             "For an image, delete it and import it again.",
         ],
-        manual: Some("backup.md#verify-and-prune"),
+        manual: Some("how-to/backup.md#verify-and-prune"),
     },
     ErrorCode {
         name: "E-EXPORTED",
@@ -25,7 +25,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "`clusterctl vm export` is running, or was killed before it could end the export.",
         ],
         next_steps: &["End that command, or run `clusterctl vm stop NAME`."],
-        manual: Some("import-export.md#export-disks"),
+        manual: Some("how-to/export.md"),
     },
     ErrorCode {
         name: "E-FOREIGN",
@@ -38,7 +38,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check the URL. To use a paired cluster's volume, run `volume share` there, and add it here with `--shared-by`.",
             "If the other cluster is permanently gone, take over its disks as the manual describes.",
         ],
-        manual: Some("disaster-recovery.md#take-over-the-disks-without-a-backup"),
+        manual: Some("how-to/disaster-recovery.md#take-over-the-disks-without-a-backup"),
     },
     ErrorCode {
         name: "E-IMAGE",
@@ -48,7 +48,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Upload the image with `clusterctl image import` and use its name, or put the file at the same path \
              on every node.",
         ],
-        manual: Some("storage.md#images"),
+        manual: Some("how-to/storage.md#images"),
     },
     ErrorCode {
         name: "E-KEY",
@@ -75,7 +75,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check `clusterctl vm snapshot list NAME`. Wait for a pending snapshot, and repeat the command.",
             "To move disks, finalize the upgrade or delete the snapshots.",
         ],
-        manual: Some("snapshots.md#restrictions"),
+        manual: Some("how-to/snapshots.md#restrictions"),
     },
     ErrorCode {
         name: "E-STORAGE",
@@ -88,7 +88,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check `clusterctl volume list` and the alerts in `clusterctl status`. Fix the storage, and repeat \
              the command.",
         ],
-        manual: Some("storage.md#when-an-operation-fails"),
+        manual: Some("concepts/storage.md#when-an-operation-fails"),
     },
     ErrorCode {
         name: "E-VOLUME",
@@ -104,6 +104,6 @@ pub(super) const CODES: &[ErrorCode] = &[
             "For an SMB share or RBD pool, check the account and its permissions on the server.",
             "Before you remove a volume, move or delete its contents (`clusterctl volume files NAME`).",
         ],
-        manual: Some("storage.md"),
+        manual: Some("how-to/storage.md"),
     },
 ];

@@ -14,7 +14,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Create the bridge on every node, or map its name with `clusterctl network add`.",
             "Use `--server` to avoid a witness, or `--no-start` to create the VM without this check.",
         ],
-        manual: Some("networks.md#bridges"),
+        manual: Some("how-to/networks.md#bridges"),
     },
     ErrorCode {
         name: "E-HELD",
@@ -32,7 +32,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              run `clusterctl vm set NAME --accept-disks`.",
             "If another cluster has the VM, remove it here with `clusterctl vm forget NAME`.",
         ],
-        manual: Some("troubleshooting.md#vms"),
+        manual: Some("runbooks.md#vms"),
     },
     ErrorCode {
         name: "E-KERNEL",
@@ -76,7 +76,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Run `clusterctl node check --all`, and install what is missing. Restart `clusterd` after you \
              install packages.",
         ],
-        manual: Some("guests.md#virtual-hardware"),
+        manual: Some("reference/virtual-hardware.md#profiles-and-devices"),
     },
     ErrorCode {
         name: "E-RUNNING",
@@ -96,7 +96,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Correct that field. To boot from an existing disk, use `--firmware`; `--self-check` overwrites it.",
         ],
-        manual: Some("vm-spec.md"),
+        manual: Some("reference/vm-spec.md"),
     },
     ErrorCode {
         name: "E-STOPPED",

@@ -190,7 +190,8 @@ fn kept_disk_keeps_its_map_and_its_image() {
     let keep_disks = true;
     world.done(Command::DeleteVm { vm, keep_disks });
     let refused = world.refused(image(ImageChange::Delete));
-    assert!(refused.to_string().contains("(kept on"), "{refused}");
+    let advice = "first delete the kept file";
+    assert!(refused.to_string().contains(advice), "{refused}");
     world.refused(Command::LeaveFile {
         volume: map.volume,
         path: map.path.clone(),
@@ -438,6 +439,6 @@ fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
     world.done(Command::DeleteVm { vm, keep_disks });
     let volume = world.volume();
     let refused = world.refused(Command::RemoveVolume { volume });
-    let expected = format!("still needed by {path} (kept on");
+    let expected = format!("to release it, delete the kept file {path} from");
     assert!(refused.to_string().contains(&expected), "{refused}");
 }

@@ -58,6 +58,8 @@ export function CloudInitFields({ value: draft, onChange, hasNic, hasPassword }:
     value: draft[key],
     onChange: (value) => onChange({ ...draft, [key]: value }),
   });
+  const hasLogin = Boolean(draft.sshKeys || draft.password || hasPassword);
+  const needsAddress = { disabled: !draft.address, placeholder: draft.address ? "" : "Needs an IP address" };
   return (
     <>
       {draft.custom ? (
@@ -80,8 +82,8 @@ export function CloudInitFields({ value: draft, onChange, hasNic, hasPassword }:
             />
             <TextField
               label="User"
-              placeholder="The image's user"
-              disabled={!draft.sshKeys && !draft.password && !hasPassword}
+              placeholder={hasLogin ? "The image's user" : "Needs a key or a password"}
+              disabled={!hasLogin}
               {...field("user")}
             />
           </FieldRow>
@@ -90,8 +92,8 @@ export function CloudInitFields({ value: draft, onChange, hasNic, hasPassword }:
       <CheckField label="Write my own user data instead of keys and a password" {...field("custom")} />
       <FieldRow>
         <TextField label="IP address" placeholder="DHCP, or 10.0.0.5/24" disabled={!hasNic} {...field("address")} />
-        <TextField label="Gateway" disabled={!draft.address} {...field("gateway")} />
-        <TextField label="DNS servers" disabled={!draft.address} {...field("dns")} />
+        <TextField label="Gateway" {...needsAddress} {...field("gateway")} />
+        <TextField label="DNS servers" {...needsAddress} {...field("dns")} />
       </FieldRow>
     </>
   );

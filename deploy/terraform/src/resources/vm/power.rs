@@ -53,7 +53,16 @@ pub fn converge(change: &mut Change<'_>, path: &str) -> Result<Value> {
 
 /// Shuts the guest down. The cluster powers it off after its shutdown timeout.
 pub fn stop(client: &Client, path: &str) -> Result<()> {
-    client.post(&format!("{path}/stop"), &json!({}))?;
+    stop_with(client, path, &json!({}))
+}
+
+/// Powers the VM off without waiting for its guest.
+pub fn power_off(client: &Client, path: &str) -> Result<()> {
+    stop_with(client, path, &json!({ "force": true }))
+}
+
+fn stop_with(client: &Client, path: &str, options: &Value) -> Result<()> {
+    client.post(&format!("{path}/stop"), options)?;
     let awaited = |vm: &Value| Ok((vm["node"] != "").then(|| progress(vm, "its shutdown")));
     client.wait(path, awaited).map(drop)
 }

@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::{Vm, schema, spec};
+use super::{Vm, may_survive_purge, schema, spec};
 use crate::error::Result;
 use crate::resources::{self, Plan};
 use crate::schema::{elements, is_unknown, unknown};
@@ -42,6 +42,26 @@ fn remove(list: &mut Value, at: usize) {
 
 fn column<'a>(list: &'a Value, name: &str) -> Vec<&'a Value> {
     elements(list).iter().map(|it| &it[name]).collect()
+}
+
+#[test]
+fn devices_luns_and_detached_disks_survive_a_purge() {
+    let survives = |edit: fn(&mut Value)| {
+        let mut view = view();
+        edit(&mut view);
+        may_survive_purge(&view)
+    };
+    assert!(!survives(|_| ()));
+    assert!(!survives(|vm| vm["next"] = vm["spec"].clone()));
+    assert!(survives(
+        |vm| vm["spec"]["disks"][1]["path"] = "device".into()
+    ));
+    assert!(survives(|vm| vm["spec"]["san"] = json!({"luns": [{}]})));
+    assert!(survives(|vm| vm["hotplugging"] = json!(["disk logs"])));
+    assert!(survives(|vm| {
+        vm["next"] = vm["spec"].clone();
+        remove(&mut vm["next"]["disks"], 1);
+    }));
 }
 
 #[test]
