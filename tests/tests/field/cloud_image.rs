@@ -78,7 +78,11 @@ async fn a_password_that_is_set_later_applies_at_the_next_start() -> anyhow::Res
         return Ok(());
     }
     let cluster = booting(&["--firmware", "bios", "--user", "ada", "--ssh-key", KEY]).await?;
-    cluster.terminal("cloud").await?.wait_for(FINISHED).await?;
+    let mut terminal = cluster.terminal("cloud").await?;
+    for words in [BEGINS, "ada@home", FINISHED] {
+        terminal.wait_for(words).await?;
+    }
+    drop(terminal);
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, "engine")?;
     let set = format!("vm set cloud --password-file {}", file.path().display());

@@ -4745,7 +4745,7 @@ export interface components {
             token_id: string;
             user: string;
         };
-        /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
+        /** @description The cluster settings. `clusterctl explain NAME` and docs/reference/settings.md give each one's default and allowed values. */
         Settings: {
             /** @description Whether to keep capacity for the loss of a whole fault domain too. */
             admission_domain: boolean | null;
@@ -4836,7 +4836,7 @@ export interface components {
             /** @description How long the uplink of a VM's bridge must be down before the VM migrates to a node where it is up. Allowed values: 0 to 86400. 0: never. */
             uplink_wait_s: number | null;
         };
-        /** @description The cluster settings. `clusterctl explain NAME` and docs/settings.md give each one's default and allowed values. */
+        /** @description The cluster settings. `clusterctl explain NAME` and docs/reference/settings.md give each one's default and allowed values. */
         SettingsInput: {
             /** @description Whether to keep capacity for the loss of a whole fault domain too. */
             admission_domain?: boolean | null;
@@ -5392,7 +5392,7 @@ export interface components {
             /** @description The last node that ran the VM in the interval. */
             node: string;
         };
-        /** @description A VM's configuration. docs/vm-spec.md is generated from the comments of this message and those that it contains. */
+        /** @description A VM's configuration. docs/reference/vm-spec.md is generated from the comments of this message and those that it contains. */
         VmSpec: {
             boot: {
                 /** @description Runs the self-checking test guest on the built-in VMM. It overwrites its disks. */
@@ -5455,7 +5455,7 @@ export interface components {
             /** @description For tests: a file on the host to which the test guest's flushed sequence numbers are appended. Needs the admin role. */
             witness: string | null;
         };
-        /** @description A VM's configuration. docs/vm-spec.md is generated from the comments of this message and those that it contains. */
+        /** @description A VM's configuration. docs/reference/vm-spec.md is generated from the comments of this message and those that it contains. */
         VmSpecInput: {
             boot?: {
                 /** @description Runs the self-checking test guest on the built-in VMM. It overwrites its disks. */
