@@ -470,6 +470,9 @@ impl Broker for BrokerService {
     ) -> Result<Response<wire::ClaimReply>, Status> {
         let request = request.into_inner();
         let (files, token) = (files(request.files)?, token(request.token)?);
+        for (volume, path) in &files {
+            self.writers.wait_for_fill(&volume.url, path).await;
+        }
         let began = Instant::now();
         let result = self.store.claim(&files, token).await;
         let duration_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);

@@ -5,12 +5,13 @@
 //! the call is cancelled, and its local disks start no further write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use host_util::clock::boottime_ns;
 use host_util::lock::MutexExt;
 use storage_disk::disk::WriteGuard;
+use storage_disk::volume::{DiskPath, VolumeUrl};
 use tonic::Status;
 
 /// Timers do not count the time for which a host sleeps, so the clock is polled.
@@ -34,9 +35,26 @@ impl Writers {
     /// Admits a call that may write until `deadline_ns`.
     pub(crate) fn admit(&self, id: u64, deadline_ns: u64) -> Arc<WriteLease> {
         let deadline_ns = AtomicU64::new(deadline_ns);
-        let lease = Arc::new(WriteLease { id, deadline_ns });
+        let lease = Arc::new(WriteLease {
+            id,
+            deadline_ns,
+            filled: OnceLock::new(),
+        });
         self.live().push(Arc::downgrade(&lease));
         lease
+    }
+
+    fn is_filling(&self, volume: &VolumeUrl, path: &DiskPath) -> bool {
+        let leases = self.live();
+        let mut leases = leases.iter().filter_map(Weak::upgrade);
+        leases.any(|lease| (lease.filled.get()).is_some_and(|it| it.0 == *volume && it.1 == *path))
+    }
+
+    /// Waits until the last write of a fill to this file has ended, even if that call was cancelled.
+    pub(crate) async fn wait_for_fill(&self, volume: &VolumeUrl, path: &DiskPath) {
+        while self.is_filling(volume, path) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Extends a lease. One that has expired stays so: the VM may have had another owner since.
@@ -54,9 +72,17 @@ impl Writers {
 pub(crate) struct WriteLease {
     id: u64,
     deadline_ns: AtomicU64,
+    filled: OnceLock<(VolumeUrl, DiskPath)>,
 }
 
 impl WriteLease {
+    /// Makes claims of the file that this call fills wait, if it is in a directory. Other storage fences the call.
+    pub(crate) fn delay_claims(&self, volume: &VolumeUrl, path: DiskPath) {
+        if matches!(volume, VolumeUrl::Dir(_)) {
+            let _ = self.filled.set((volume.clone(), path));
+        }
+    }
+
     /// Runs `work`, and cancels it at the deadline.
     pub(crate) async fn bound<T>(
         &self,
@@ -96,5 +122,18 @@ mod tests {
         let deadlines = leases.map(|lease| lease.deadline_ns.load(Ordering::SeqCst));
         assert_eq!(deadlines, [u64::MAX, soon_ns, 5]);
         assert_eq!(writers.count(), 0);
+    }
+
+    #[test]
+    fn fill_delays_claims_of_its_file_while_its_lease_exists() {
+        let (writers, volume) = (Writers::default(), VolumeUrl::Dir("/srv/vms".into()));
+        let [filled, other] = ["a.raw", "b.raw"].map(|it| it.parse::<DiskPath>().unwrap());
+        // A write can still be blocked after the deadline.
+        let expired = writers.admit(1, 5);
+        expired.delay_claims(&volume, filled.clone());
+        assert!(writers.is_filling(&volume, &filled));
+        assert!(!writers.is_filling(&volume, &other));
+        drop(expired);
+        assert!(!writers.is_filling(&volume, &filled));
     }
 }

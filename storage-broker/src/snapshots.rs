@@ -255,10 +255,11 @@ pub(crate) async fn revert(
         ));
     }
     let lease = writers.admit(request.lease_id, request.deadline_ns.unwrap_or(u64::MAX));
-    let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
-    let opener = opener.under(lease.clone());
+    let volume = volume(request.volume)?;
+    let opener = Opener::new(store, dialer, volume.clone(), request.uid).under(lease.clone());
     let under = token(request.token)?;
     if let Some(backed) = to_fill {
+        lease.delay_claims(&volume.url, path(&backed.path)?);
         let step = fill((store, dialer), &opener, (backed, under), request.offset);
         return with_timeout(lease.bound(step)).await;
     }

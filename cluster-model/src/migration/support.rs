@@ -1,11 +1,15 @@
-//! Finds the migration options that were requested and cannot be honoured, for the preflight's warnings.
+//! Finds the preflight's warnings: options that cannot be honoured, and a pause for the whole migration.
 
 use crate::feature_levels::USED_TRANSPORTS;
 use crate::ids::NodeId;
 use crate::replicated::settings::{HotGuest, Transport};
 use crate::replicated::state::{ClusterState, MigrationOptions, MigrationSupport, Vm};
 
-/// Describes each option of the request, the VM, its node or the cluster that a migration to `to` will ignore.
+/// The downtime to suggest for a VM that is paused while all of its memory is copied.
+const SUGGESTED_DOWNTIME_MS: u32 = 30_000;
+
+/// Describes each option of the request, the VM, its node or the cluster that a migration to `to` will ignore, and warns
+/// if the VM will be paused throughout.
 pub fn ignored_options(
     state: &ClusterState,
     vm: &Vm,
@@ -44,10 +48,16 @@ pub fn ignored_options(
     let has_several_ram_blocks =
         !vm.hotplug.added.dimms_mib.is_empty() || vm.spec.compute().numa_nodes > Some(1);
     if has_several_ram_blocks && qemu.is_some_and(|facts| !facts.qemu.kvm) {
+        let limit_ms = asked.in_force(vm, state).blackout_max_ms();
+        let advice = match limit_ms < SUGGESTED_DOWNTIME_MS {
+            true => format!(
+                "; allow a longer downtime: clusterctl vm set {} --downtime-max-ms {SUGGESTED_DOWNTIME_MS}",
+                vm.name
+            ),
+            false => String::new(),
+        };
         ignored.push(format!(
-            "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which is aborted soon after the maximum downtime of {} ms; allow a longer downtime: clusterctl vm set {} --downtime-max-ms 30000",
-            asked.in_force(vm, state).blackout_max_ms(),
-            vm.name
+            "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which is aborted soon after the maximum downtime of {limit_ms} ms{advice}"
         ));
     }
     let mut nodes = source.into_iter().chain(destination);
@@ -100,6 +110,14 @@ mod tests {
             let found = ignored_options(&world.state, &vm, NodeId(2), &MigrationOptions::default());
             assert_eq!(found.len(), count, "{found:?}");
             assert!(found.iter().all(|it| it.contains("--downtime-max-ms")));
+
+            let patient = MigrationOptions {
+                downtime_max_ms: SUGGESTED_DOWNTIME_MS,
+                ..MigrationOptions::default()
+            };
+            let found = ignored_options(&world.state, &vm, NodeId(2), &patient);
+            assert_eq!(found.len(), count, "{found:?}");
+            assert!(found.iter().all(|it| !it.contains("clusterctl")));
         }
     }
 

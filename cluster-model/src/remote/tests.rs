@@ -472,6 +472,17 @@ fn move_does_not_wait_for_a_fill_that_will_not_continue() {
         cause: MigrationCause::Asked,
     };
     a.done(export.clone().into());
+    let mut unfenced = World {
+        state: a.state.clone(),
+        ..World::default()
+    };
+    unfenced.done(Command::CertifyVolume {
+        volume: a.volume(),
+        fence: FenceClass::None,
+        settle_ms: 1_000,
+    });
+    assert!(unfenced.state.open_migration(vm).is_none());
+
     while let Some(node) = a.state.preparing_node(a.vm(vm)) {
         assert!(a.state.is_export_queued(vm));
         let step = PreparationStep::Abandon {

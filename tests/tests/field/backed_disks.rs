@@ -211,7 +211,7 @@ async fn linked_disk_survives_the_trash_and_is_flattened_by_a_live_move() -> any
         .does("vm create web --firmware bios --memory 64 --disk own:8MiB:base --linked --no-start")
         .await?;
     cluster.does("-y vm delete web").await?;
-    let refusal = "from the trash of own (clusterctl volume trash empty own web-";
+    let refusal = "from the trash of own, or empty it (clusterctl volume trash empty own web-";
     cluster.refuses("-y image delete base", refusal).await?;
     cluster.does("volume trash restore --vm web").await?;
     let disks = cluster.start_vm("web").await?.image_disks;

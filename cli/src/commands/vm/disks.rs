@@ -86,9 +86,7 @@ pub(super) async fn prepare(c: &Context, name: String) -> Result<ExitCode, CliEr
     let words = if vm.state() != VmState::Stopped {
         format!("{name} is {}; only a stopped VM needs this", vm.state())
     } else if vm.preparing.is_empty() && super::image_disks::has_unfilled(&vm) {
-        format!(
-            "a disk of {name} is filled at its next start; to complete it now: clusterctl vm unlink {name}"
-        )
+        format!("a disk of {name} is filled at its next start: clusterctl vm start {name}")
     } else if vm.preparing.is_empty() && vm.unprepared.is_empty() {
         format!("✔ the disks of {name} are ready")
     } else {

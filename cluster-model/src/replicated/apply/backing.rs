@@ -11,7 +11,7 @@ use crate::feature_levels::BACKED_DISKS;
 use crate::ids::{DiskId, Name, Token, VmId, VolumeId};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
-    Backing, Bus, ClusterState, DiskSource, DiskSpec, ImageKind, Leftover, VmSpec, Volume,
+    Backing, Bus, ClusterState, DiskSource, DiskSpec, ImageKind, Leftover, Vm, VmSpec, Volume,
     split_map_path,
 };
 use crate::text::text;
@@ -53,7 +53,8 @@ impl ClusterState {
 
     /// Requests full copies for those new disks of a stopped VM that could not be filled before its start.
     ///
-    /// The command carries this choice. A later one could mistake the empty file of an interrupted start for the copy.
+    /// The command carries this choice. A later decision could mistake the empty file of an interrupted start for
+    /// the copy.
     pub fn copy_unfillable_disks(&self, disks: &mut [DiskSpec]) {
         for disk in disks {
             let volume = self.volume_named(&disk.volume);
@@ -228,10 +229,14 @@ impl ClusterState {
         let mut users = Vec::new();
         for vm in self.vms.values() {
             let mut moved = vm.left_behind.iter().filter(|file| file.keep);
-            if (vm.reserved_disks()).any(|disk| is_it(disk.backing.as_deref()))
-                || moved.any(|file| is_it(file.backing.as_deref()))
-            {
+            let current = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
+            let current: Vec<&Backing> = current.filter(|it| is_it(Some(*it))).collect();
+            if current.iter().any(|it| it.linked) || moved.any(|it| is_it(it.backing.as_deref())) {
                 users.push(text!(BackedVm, vm = vm.name));
+            } else if !current.is_empty() {
+                users.push(self.fill_remedy(vm));
+            } else if (vm.reserved_disks()).any(|disk| is_it(disk.backing.as_deref())) {
+                users.push(text!(BackedPendingDisk, vm = vm.name));
             }
         }
         for file in self.leftovers.values().filter(|file| file.keep) {
@@ -242,7 +247,7 @@ impl ClusterState {
                 None => continue,
             };
             let volume = self.volume_label(file.volume);
-            users.push(match file.trash {
+            users.push(match self.trashed(file.volume, path) {
                 Some(_) => text!(BackedTrashedFile, path, volume),
                 None => text!(BackedKeptFile, path, volume),
             });
@@ -251,6 +256,14 @@ impl ClusterState {
             let count = users.split_off(NAMED_MAX).len();
             users.push(text!(BackedOthers, count));
         }
-        (!users.is_empty()).then(|| users.join(", "))
+        (!users.is_empty()).then(|| users.join("; "))
+    }
+
+    /// Explains how a VM's unfilled disks stop reading their image.
+    fn fill_remedy(&self, vm: &Vm) -> String {
+        match vm.ownership.owner.is_some() || self.preparing_node(vm).is_some() {
+            true => text!(BackedFillingVm, vm = vm.name),
+            false => text!(BackedStoppedVm, vm = vm.name),
+        }
     }
 }

@@ -1,13 +1,13 @@
 //! Records the result of a repeated fence test, since a reconfigured server may no longer fence.
 
 use super::{Applied, Entry};
-use crate::ids::VolumeId;
+use crate::ids::{VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
-use crate::replicated::state::{ClusterState, FenceClass, Volume};
+use crate::replicated::state::{ClusterState, FenceClass, Key, Volume};
 use crate::text::text;
 
 impl Volume {
@@ -67,6 +67,11 @@ impl ClusterState {
         );
         let objects = vec![Object::Volume(id)];
         self.note(entry, severity, objects, "volume.fence", detail, None);
+        // No disk is unfilled below level 4, so older logs replay unchanged.
+        let unfilled: Vec<VmId> = self.vms.with(Key::Unfilled).map(|vm| vm.id).collect();
+        for vm in unfilled {
+            self.abort_export_without_fill(entry, vm);
+        }
         Ok(Outcome::Nothing)
     }
 }

@@ -79,6 +79,12 @@ impl ClusterState {
         {
             // The attempt would still create the file.
             Some(text!(VmBusy, vm = vm.name, doing = text!(BusyPreparing)))
+        } else if self.preparation_runner(vm).is_some()
+            && !self.allows_stopped_fill(vm)
+            && (not_among(&vm.disks, others).iter()).any(|disk| disk.backing.is_some())
+        {
+            // The volume may have lost its fence during the attempt, so nothing would protect the file's next VM.
+            Some(text!(VmBusy, vm = vm.name, doing = text!(BusyFilling)))
         } else if must_run_first || (vm.unfenced.is_some() && !must_correct_first) {
             (self.disk_doubt(vm).or_else(|| self.comparison_wait(vm)))
                 .or_else(|| Some(text!(DisksMayBeInUse).into()))

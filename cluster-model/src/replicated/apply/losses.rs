@@ -21,7 +21,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::{
-    ClusterState, FormerOwner, Isolation, LOSSES_MAX, Liveness, OwnershipCause,
+    ClusterState, FormerOwner, Isolation, Key, LOSSES_MAX, Liveness, OwnershipCause,
 };
 use crate::text::text;
 
@@ -44,6 +44,7 @@ impl ClusterState {
         self.count_loss(entry, node)?;
         self.record_former_owner(node, &owned);
         self.revoke_vms_of(entry, node, OwnershipCause::NodeLost)?;
+        self.hold_unfenced_fills(entry, node)?;
         self.abort_migrations_of(
             entry,
             node,
@@ -61,7 +62,8 @@ impl ClusterState {
         if matches!(known.liveness, Liveness::Lost | Liveness::Quarantined) {
             return Ok(false);
         }
-        self.tokens_left(self.vms.ids_owned_by(node).count())?;
+        let owned = self.vms.ids_owned_by(node).count();
+        self.tokens_left(owned + self.unfenced_fills(node).len())?;
         let known = self.node_mut(node)?;
         known.absence = None;
         known.liveness = Liveness::Lost;
@@ -133,6 +135,7 @@ impl ClusterState {
             }
         }
         self.take_from_isolated(entry, node, &taken, why)?;
+        self.hold_unfenced_fills(entry, node)?;
         self.abort_migrations_of(
             entry,
             node,
@@ -275,6 +278,30 @@ impl ClusterState {
         self.scheduling.isolated.remove(&node);
         let owned: Vec<VmId> = self.vms.ids_owned_by(node).collect();
         self.revoke_vms(entry, node, cause, &owned)
+    }
+
+    /// Lists the stopped VMs that `node` may still be filling on a volume that has lost its fence.
+    ///
+    /// A VM's definition can change during an attempt, so it does not tell whether that attempt fills or creates a disk.
+    fn unfenced_fills(&self, node: NodeId) -> Vec<VmId> {
+        let vms = self.vms.with(Key::Unfilled);
+        vms.filter(|vm| vm.preparation.runner == Some(node) && !self.allows_stopped_fill(vm))
+            .map(|vm| vm.id)
+            .collect()
+    }
+
+    /// Treats a lost node as the owner of those VMs, because a late copy would overwrite a guest's data.
+    fn hold_unfenced_fills(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+    ) -> Result<(), Rejection> {
+        for vm in self.unfenced_fills(node) {
+            self.change_owner(entry, vm, None, OwnershipCause::NodeLost, true)?;
+            self.hold_after_loss(entry, vm, node)?;
+            self.record_lost_writer(vm, node)?;
+        }
+        Ok(())
     }
 
     fn revoke_vms(

@@ -76,18 +76,21 @@ messages! {
     FileIsBlockMap(path, disk) "{path} is the block map of {disk}, and is deleted with that disk"
     ImageBacksDisks(name, users) "image {name} holds data of linked disks; first {users}"
     BackedVm(vm) "unlink or delete VM {vm} (clusterctl vm unlink {vm})"
+    BackedFillingVm(vm) "wait until the disks of VM {vm} are filled"
+    BackedStoppedVm(vm) "start VM {vm} to fill its disks"
+    BackedPendingDisk(vm) "restart and unlink VM {vm}, or remove its pending disk"
     BackedKeptFile(path, volume)
-        "delete the kept file {path} from {volume} (clusterctl volume delete-file {volume} {path})"
+        "attach the kept file {path} on {volume} to a VM and unlink it, or delete it (clusterctl volume delete-file {volume} {path})"
     BackedTrashedFile(path, volume)
-        "empty {path} from the trash of {volume} (clusterctl volume trash empty {volume} {path})"
-    BackedOthers(count) "and {count} more"
+        "wait until {path} expires from the trash of {volume}, or empty it (clusterctl volume trash empty {volume} {path})"
+    BackedOthers(count) "and do the same for {count} more"
     NoBackedDisk(vm) "no disk of {vm} depends on an image"
     FillNeedsRunningVm(vm) "{vm} is stopped; start it, or move its disks to one volume"
     BackedDiskCannotLeave(name, image)
         "a disk of {name} is linked to image {image}; unlink it first"
     BusyFilling "copying its image into its disks"
     FillAwaitsStart(name)
-        "a disk of {name} is incomplete, and on shared storage without a fence it is filled only while the VM runs; start the VM, or run: clusterctl vm unlink {name}"
+        "a disk of {name} is incomplete, and on shared storage without a fence it is filled only while the VM runs; start the VM"
     FillImageDeleted(name) "the fill of {name} cannot be cancelled, because its image was deleted"
     RetiredImageLabel(users) "a deleted image (to release it, {users})"
     FillAwaitsOperation(name) "another operation on {name} has not ended"

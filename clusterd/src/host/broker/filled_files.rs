@@ -1,7 +1,8 @@
 //! Tracks the files that this node fills for stopped VMs.
 //!
 //! Such a file can pass to another VM in the middle of a step. A directory does not check tokens, so the new VM's claim
-//! must wait until the fill has ended.
+//! must wait until the fill has ended. The broker waits for the steps that it has received; this also covers a step
+//! that is about to be sent.
 
 use std::sync::Arc;
 

@@ -42,8 +42,8 @@ fn advice_becomes_words_or_is_removed() {
             "it failed; reboot the host; remove the node",
         ),
         (
-            "a deleted image (to release it, empty a.raw from the trash of v (clusterctl volume trash empty v a.raw))",
-            "a deleted image (to release it, empty a.raw from the trash of v)",
+            "a deleted image (to release it, wait until a.raw expires from the trash of v, or empty it (clusterctl volume trash empty v a.raw))",
+            "a deleted image (to release it, wait until a.raw expires from the trash of v, or empty it)",
         ),
         (
             "raise its maximum vCPUs too (--max-cpu), which applies at the next start",

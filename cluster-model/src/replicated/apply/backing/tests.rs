@@ -2,11 +2,12 @@ use crate::ReleaseReason;
 use crate::ids::{NodeId, Token, VmId, VolumeId};
 use crate::operations::control::Controller;
 use crate::operations::{Ending, OperationCommand, Report, Task};
-use crate::replicated::command::{Command, PreparationStep};
+use crate::replicated::command::{Command, PreparationStep, SchedulingCommand};
+use crate::replicated::event::Why;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    Desired, DiskSource, DiskSpec, FenceClass, ImageChange, Leftover, MigrationCause, VmSpec,
-    VolumeListing,
+    Desired, DiskSource, DiskSpec, FenceClass, ImageChange, Leftover, MigrationCause, TrashOrigin,
+    Trashed, VmSpec, VolumeListing,
 };
 use crate::scheduling::fleet::Observed;
 use crate::testing::{World, disk, hash, name, pc, qemu, spec};
@@ -190,7 +191,7 @@ fn kept_disk_keeps_its_map_and_its_image() {
     let keep_disks = true;
     world.done(Command::DeleteVm { vm, keep_disks });
     let refused = world.refused(image(ImageChange::Delete));
-    let advice = "first delete the kept file";
+    let advice = "first attach the kept file";
     assert!(refused.to_string().contains(advice), "{refused}");
     world.refused(Command::LeaveFile {
         volume: map.volume,
@@ -224,6 +225,14 @@ fn adopted_disk_finds_its_image_by_its_map() {
     assert!(refused.to_string().contains("is incomplete"), "{refused}");
     import(&mut world, volume);
     world.refused(image(ImageChange::Delete));
+
+    let mut state = world.state.clone();
+    let record = Trashed::new(state.applied, TrashOrigin::MovedDisk { vm });
+    let key = Leftover::key(volume, &file.path);
+    state.leftovers.get_mut(&key).unwrap().trash = Some(Box::new(record));
+    let advice = state.image_users(&name("base"), |_| true).unwrap();
+    assert!(crate::worded(&advice).contains("expires"), "{advice}");
+
     let vm = create(&mut world, DiskSource::Existing);
     assert_eq!(world.vm(vm).map_files()[0].path, map.path);
     assert!(world.state.leftovers.is_empty());
@@ -425,6 +434,40 @@ fn stopped_vm_is_filled_only_with_a_fence_or_on_one_node() {
 }
 
 #[test]
+fn lost_filler_holds_the_vm_if_the_volume_has_lost_its_fence() {
+    for (fence, is_isolated) in [
+        (FenceClass::GidToken, false),
+        (FenceClass::None, false),
+        (FenceClass::None, true),
+    ] {
+        let mut world = world_with_image();
+        let vm = half_filled(&mut world);
+        let (node, _) = begin_attempt(&mut world, vm);
+        world.done(Command::CertifyVolume {
+            volume: world.volume(),
+            fence,
+            settle_ms: 1_000,
+        });
+        world.desire(vm, Desired::Running);
+        // The attempt now looks like one that grows a disk.
+        world.state.vms.get_mut(&vm).unwrap().disks[0].grows_to = Some(1 << 40);
+        world.state.vms.reindex();
+        if is_isolated {
+            world.done(Command::Scheduling(SchedulingCommand::NodeIsolated {
+                node,
+                incarnation: world.state.nodes[&node].incarnation,
+                is_alive: true,
+                keep: Default::default(),
+                why: Why::rule("test"),
+            }));
+        } else {
+            world.lose(node);
+        }
+        assert_eq!(world.vm(vm).is_held(), fence == FenceClass::None);
+    }
+}
+
+#[test]
 fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
     let mut world = world_with_image();
     let vm = create(&mut world, filled());
@@ -433,12 +476,15 @@ fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
     let id = world.state.fill_of(vm).expect("an open fill").id;
     let refused = world.refused(operation(OperationCommand::Cancel { id }));
     assert!(refused.to_string().contains("was deleted"), "{refused}");
+    let volume = world.volume();
+    let refused = world.refused(Command::RemoveVolume { volume });
+    let advice = "wait until the disks of VM web are filled";
+    assert!(refused.to_string().contains(advice), "{refused}");
 
     stop(&mut world, vm);
     let (path, keep_disks) = (world.vm(vm).disks[0].path.clone(), true);
     world.done(Command::DeleteVm { vm, keep_disks });
-    let volume = world.volume();
     let refused = world.refused(Command::RemoveVolume { volume });
-    let expected = format!("to release it, delete the kept file {path} from");
+    let expected = format!("to release it, attach the kept file {path} on");
     assert!(refused.to_string().contains(&expected), "{refused}");
 }

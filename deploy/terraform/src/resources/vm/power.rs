@@ -56,9 +56,9 @@ pub fn stop(client: &Client, path: &str) -> Result<()> {
     stop_with(client, path, &json!({}))
 }
 
-/// Powers the VM off without waiting for its guest.
+/// Powers the VM off after one second. Unlike a forced stop, this flushes its disks, which a refused deletion leaves.
 pub fn power_off(client: &Client, path: &str) -> Result<()> {
-    stop_with(client, path, &json!({ "force": true }))
+    stop_with(client, path, &json!({ "timeout_s": 1 }))
 }
 
 fn stop_with(client: &Client, path: &str, options: &Value) -> Result<()> {
