@@ -267,11 +267,13 @@ def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
 
     copy = f'resource "baton_image" "copy" {{\nname = "copy"\nvolume = "{VOLUME}"\nvm = "db"\n}}\n'
     tofu.apply(IMAGE + copy + vm(devices))
-    tofu.write(IMAGE + copy + vm(disk(0, "image = baton_image.copy.name")))
+    tofu.write(IMAGE + copy + vm(disk(0, "image = baton_image.copy.name\nlinked = true")))
     assert tofu.plan() == {"baton_vm.db": "delete+create"}
     assert "all of its current disks are deleted" in tofu.apply()
     assert {it["path"] for it in admin.get("/v1/trash")["files"]} >= set(kept.values())
-    assert "in the trash" in tofu.refusal("")
+    # In the trash, only a linked disk keeps its image from being deleted.
+    assert "trash" in tofu.refusal("")
+    assert [it["name"] for it in admin.get("/v1/images")["images"]] == ["copy"]
     admin.post("/v1/trash/empty", {"volume": VOLUME})
 
 
