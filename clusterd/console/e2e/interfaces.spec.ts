@@ -35,6 +35,8 @@ test("a running VM's limits and interface change in place", async ({ admin: page
   });
 
   await cluster.ctl("vm", "stop", "router", "--force");
+  // The NAT network has no VLANs.
+  await cluster.ctl("network", "add", "other", "--bridge", "br-lab");
   await page.reload();
   await fill(await openDialog(page, "Edit interface"), { "Trunk VLANs": "20-29, 10", MTU: "1400" });
   await submit(page, "Save");

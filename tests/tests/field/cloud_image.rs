@@ -12,6 +12,8 @@ const KEY: &str =
 /// Parts of cloud-init's first and last messages.
 const BEGINS: &str = "Cloud-init v.";
 const FINISHED: &str = " finished at ";
+/// Follows the two minutes that a guest without a NIC waits for its network.
+const AFTER_NETWORK: &str = "Net device info";
 const PROMPT: &str = "ada@cloud:~$ ";
 
 /// Starts a cluster and creates the VM `cloud` with these options.
@@ -79,7 +81,7 @@ async fn a_password_that_is_set_later_applies_at_the_next_start() -> anyhow::Res
     }
     let cluster = booting(&["--firmware", "bios", "--user", "ada", "--ssh-key", KEY]).await?;
     let mut terminal = cluster.terminal("cloud").await?;
-    for words in [BEGINS, "ada@home", FINISHED] {
+    for words in [BEGINS, AFTER_NETWORK, FINISHED] {
         terminal.wait_for(words).await?;
     }
     drop(terminal);
@@ -90,6 +92,7 @@ async fn a_password_that_is_set_later_applies_at_the_next_start() -> anyhow::Res
     cluster.does("vm reboot cloud").await?;
     let mut terminal = cluster.terminal("cloud").await?;
     terminal.wait_for(BEGINS).await?;
+    terminal.wait_for(AFTER_NETWORK).await?;
     let dialogue = [(FINISHED, ""), ("login: ", "ada"), ("Password: ", "engine")];
     for (asked, answer) in dialogue {
         terminal.wait_for(asked).await?;
