@@ -8,7 +8,7 @@
 //! | [`nat`] | The NAT network of a local cluster |
 //! | [`instant`] | Timestamps in JSON |
 //! | [`words`] | Names of enum values in JSON and tables |
-//! | `hardware` | Converts hardware enums to and from the model |
+//! | `hardware` | Converts hardware options to and from the model |
 //! | `secrets` | Hides secrets from debug output |
 //! | [`confirm`] | Metadata for quorum-confirmed reads |
 //! | [`pages`] | Reads paginated lists |

@@ -24,19 +24,6 @@ pub(super) fn parse(compute: Option<wire::Compute>) -> Compute {
     }
 }
 
-pub(super) fn describe(compute: Compute) -> Option<wire::Compute> {
-    (compute != Compute::default()).then_some(wire::Compute {
-        max_vcpus: compute.max_vcpus,
-        max_memory_mib: compute.max_memory_mib,
-        sockets: compute.sockets,
-        cores: compute.cores,
-        threads: compute.threads,
-        numa_nodes: compute.numa_nodes,
-        huge_page_mib: compute.huge_page_mib,
-        cpu_weight: compute.cpu_weight,
-    })
-}
-
 pub(in crate::admin) fn huge_page_pools(
     state: &ClusterState,
     node: &Node,

@@ -20,18 +20,6 @@ pub(super) fn parse_limits(limits: wire::DiskLimits) -> DiskLimits {
     }
 }
 
-pub(super) fn describe_limits(limits: DiskLimits) -> Option<wire::DiskLimits> {
-    let set = |limit: u64| (limit != 0).then_some(limit);
-    (!limits.is_unlimited()).then(|| wire::DiskLimits {
-        iops: set(limits.iops),
-        read_iops: set(limits.read_iops),
-        write_iops: set(limits.write_iops),
-        bytes_s: set(limits.bytes_s),
-        read_bytes_s: set(limits.read_bytes_s),
-        write_bytes_s: set(limits.write_bytes_s),
-    })
-}
-
 /// Parses the trunk of each NIC.
 pub(super) fn parse_trunks(nics: &[wire::NicSpec]) -> Result<Vec<VlanSet>, Status> {
     let parse = |(number, nic): (usize, &wire::NicSpec)| {

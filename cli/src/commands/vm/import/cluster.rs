@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::replicated::state::{self as model, NetworkBoot};
+use cluster_model::replicated::state::NetworkBoot;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Compute, DiskBoot, DiskLimits, DiskSpec, Firmware, NetworkListRequest, NicSpec,
@@ -180,31 +180,6 @@ async fn dry_run(
     }
 }
 
-fn disk_limits(limits: model::DiskLimits) -> Option<DiskLimits> {
-    let set = |limit: u64| (limit != 0).then_some(limit);
-    (!limits.is_unlimited()).then(|| DiskLimits {
-        iops: set(limits.iops),
-        read_iops: set(limits.read_iops),
-        write_iops: set(limits.write_iops),
-        bytes_s: set(limits.bytes_s),
-        read_bytes_s: set(limits.read_bytes_s),
-        write_bytes_s: set(limits.write_bytes_s),
-    })
-}
-
-fn compute(compute: model::Compute) -> Option<Compute> {
-    (compute != model::Compute::default()).then_some(Compute {
-        max_vcpus: compute.max_vcpus,
-        max_memory_mib: compute.max_memory_mib,
-        sockets: compute.sockets,
-        cores: compute.cores,
-        threads: compute.threads,
-        numa_nodes: compute.numa_nodes,
-        huge_page_mib: compute.huge_page_mib,
-        cpu_weight: compute.cpu_weight,
-    })
-}
-
 /// The VM's specification, with blank disks in place of the imported ones.
 pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
     let firmware = match (vm.uefi, vm.secure_boot) {
@@ -218,7 +193,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         bus: disk.bus.into(),
         serial: disk.serial.clone(),
         read_only: disk.read_only.then_some(true),
-        limits: disk_limits(disk.limits),
+        limits: DiskLimits::from_model(disk.limits),
         ..DiskSpec::default()
     };
     let nic = |nic: &Nic| NicSpec {
@@ -242,7 +217,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
             local_time: vm.rtc_local,
             smbios_serial: vm.smbios_serial.clone(),
             cloud_init: vm.cloud_init.clone(),
-            compute: compute(vm.compute),
+            compute: Compute::from_model(vm.compute),
             network_boot: match vm.network_boot {
                 NetworkBoot::Off => None,
                 NetworkBoot::First => Some("first".into()),

@@ -95,7 +95,7 @@ pub(in crate::admin) fn describe(
         linked: (disk.backing.as_ref()).and_then(|it| (it.linked && !disk.made).then_some(true)),
         serial: disk.serial.clone(),
         read_only: disk.read_only.then_some(true),
-        limits: device_options::describe_limits(disk.limits),
+        limits: wire::DiskLimits::from_model(disk.limits),
     });
     let nics = spec.nics.iter().map(|nic| wire::NicSpec {
         bridge: nic.bridge.clone(),
@@ -177,7 +177,7 @@ fn pc_of(pc: QemuConfig) -> wire::DiskBoot {
         cpu: pc.cpu,
         cpu_flags: Some(pc.cpu_flags.to_string()).filter(|flags| !flags.is_empty()),
         nested: pc.nested.then_some(true),
-        compute: crate::admin::vm::compute::describe(pc.compute),
+        compute: wire::Compute::from_model(pc.compute),
     }
 }
 
