@@ -31,7 +31,7 @@ function State({ operation: { state } }: { operation: Operation }) {
   return <StateBadge state={state} tone={state === "running" ? "info" : undefined} />;
 }
 
-function Progress({ operation: { id, done_bytes, total_bytes } }: { operation: Operation }) {
+export function Progress({ operation: { id, done_bytes, total_bytes } }: { operation: Operation }) {
   return (
     <Meter
       progress

@@ -1,11 +1,12 @@
 // The backups of one VM that are queued or running, and the schedules that cover it.
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
-import { bytes, capitalize } from "../../lib/format";
+import { capitalize } from "../../lib/format";
 import { href } from "../../lib/router";
-import { Meter, ObjectLink, StateBadge, Time } from "../../ui/badge";
+import { ObjectLink, StateBadge, Time } from "../../ui/badge";
 import { Card } from "../../ui/layout";
 import { type Column, Table } from "../../ui/table";
+import { Progress } from "../operations";
 import { describeInterval } from "./times";
 
 type Operation = Schema<"OperationView">;
@@ -33,16 +34,7 @@ const OPERATION_COLUMNS: Column<Operation>[] = [
   {
     title: "Progress",
     kind: "text",
-    cell: ({ id, done_bytes, total_bytes }) =>
-      total_bytes > 0 && (
-        <Meter
-          progress
-          label={`Progress of ${id}`}
-          value={done_bytes}
-          max={total_bytes}
-          text={`${bytes(done_bytes)} of ${bytes(total_bytes)}`}
-        />
-      ),
+    cell: (row) => row.total_bytes > 0 && <Progress operation={row} />,
   },
   { title: "Started by", cell: ({ actor }) => actor },
 ];

@@ -12,7 +12,7 @@ import type { Vm } from "./model";
 function sentence({ disk, image, state }: Schema<"ImageDisk">, vm: Vm): string {
   if (state === "linked") return `Disk ${disk} is linked to ${image}, and stores only its own changes.`;
   if (state === "copying") return `Disk ${disk} gets a full copy of ${image} before the VM can start.`;
-  return vm.node
+  return vm.node || vm.preparing
     ? `Disk ${disk} is being filled from ${image}. You can use the VM meanwhile.`
     : `Disk ${disk} is filled from ${image} once the VM runs.`;
 }
