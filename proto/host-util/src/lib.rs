@@ -9,7 +9,7 @@
 //! | [`core_dump`] | Disables core dumps |
 //! | [`failpoint`] | Fault injection for tests |
 //! | [`guests`] | Detects KVM and user mode |
-//! | [`testing`] | Skips and selects tests |
+//! | [`testing`] | Waits in tests, and skips them |
 
 #![forbid(unsafe_code)]
 
