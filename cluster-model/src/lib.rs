@@ -8,6 +8,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `feature_levels` | The format level that introduced each feature |
+//! | [`json`] | JSON coding that is compiled once for each type |
 //! | `text` | Stored messages and their wording |
 //! | [`ids`] | Names, IDs and fencing tokens |
 //! | [`safeguards`] | Safety checks that the simulation disables one at a time |
@@ -31,6 +32,7 @@ pub mod cluster;
 mod compat;
 mod feature_levels;
 pub mod ids;
+pub mod json;
 pub mod migration;
 pub mod node;
 pub mod operations;

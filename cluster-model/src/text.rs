@@ -28,6 +28,7 @@ use serde_json::Value;
 
 use self::encoding::Fact;
 use crate::feature_levels::STORED_FACTS;
+use crate::json;
 
 /// Returns a message of the [`catalog`]: a `&'static str` without facts, and a `String` with them.
 ///
@@ -87,9 +88,10 @@ pub(crate) fn all_worded<T: Serialize + DeserializeOwned>(value: T) -> T {
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
-    let worded = serde_json::to_value(&value).and_then(|mut json| {
+    let worded = json::encode(&value).and_then(|encoded| {
+        let mut json = json::decode(&encoded)?;
         word(&mut json);
-        serde_json::from_value(json)
+        json::decode_value(&json)
     });
     worded.unwrap_or(value)
 }

@@ -219,7 +219,7 @@ pub async fn keep(backups: Backups, log: Log, clock: Clock) {
             continue;
         }
         let backups = backups.clone();
-        let written = tokio::task::spawn_blocking(move || {
+        let written = host_util::spawn_blocking(move || {
             let due = due(&backups.list()?, now_ms, &state.settings);
             let kept = state.settings.backups_kept as usize;
             due.then(|| backups.write(&state, now_ms, kept)).transpose()

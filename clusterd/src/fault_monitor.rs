@@ -16,7 +16,7 @@ pub(crate) async fn run(node: NodeHandle) {
     loop {
         // A read from a stalled file system outlasts this task, and must not keep the node alive.
         let config = shared.config.clone();
-        let files = tokio::task::spawn_blocking(move || {
+        let files = host_util::spawn_blocking(move || {
             let own = (config.web.certificate.as_ref()).filter(|_| config.web.enabled);
             let loaded = own.map(|own| own.load().map(|_| own.validity()));
             (loaded.unwrap_or(Ok(None)), fencing::check(&config.fence))

@@ -53,7 +53,7 @@ impl History {
         work: impl FnOnce(&mut Store) -> T + Send + 'static,
     ) -> Option<T> {
         let history = self.clone();
-        let result = tokio::task::spawn_blocking(move || work(&mut history.lock()));
+        let result = host_util::spawn_blocking(move || work(&mut history.lock()));
         result.await.ok()
     }
 }
@@ -86,7 +86,7 @@ async fn record(member: &Arc<Member>, history: &History, sampled: mpsc::Sender<T
     let mut previous: Option<Reading> = None;
     for tick in 0u64.. {
         let source = member.clone();
-        let Ok(reading) = tokio::task::spawn_blocking(move || Reading::take(&source)).await else {
+        let Ok(reading) = host_util::spawn_blocking(move || Reading::take(&source)).await else {
             return;
         };
         let samples = previous.map_or_else(Vec::new, |previous| reading.since(&previous));
@@ -127,7 +127,7 @@ fn exists(state: &ClusterState, subject: Subject) -> bool {
 async fn save(node: &NodeHandle, history: &History, mut journal: Journal) {
     loop {
         let (shared, now_s) = (history.clone(), now_s(node.clock()));
-        let saving = tokio::task::spawn_blocking(move || (journal.sync(&shared, now_s), journal));
+        let saving = host_util::spawn_blocking(move || (journal.sync(&shared, now_s), journal));
         let Ok((saved, returned)) = saving.await else {
             return;
         };

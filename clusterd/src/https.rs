@@ -72,7 +72,7 @@ impl Https {
             links: node.sign_in_links().clone(),
             stop: self.stop.clone(),
         };
-        let built = tokio::task::spawn_blocking(|| Server::new(backend, options)).await?;
+        let built = host_util::spawn_blocking(|| Server::new(backend, options)).await?;
         built.map_err(io::Error::other)
     }
 }

@@ -101,7 +101,7 @@ async fn scrape(State(exporter): State<Arc<Exporter>>) -> Response {
         let at = Instant::now();
         *latest = Some(Confirmation { at, soft });
     }
-    let rendering = tokio::task::spawn_blocking(move || {
+    let rendering = host_util::spawn_blocking(move || {
         let soft = latest.as_ref().and_then(|it| it.soft.as_ref());
         measure(&exporter.node, soft).to_string() + &exporter.recorder.render()
     });

@@ -134,7 +134,8 @@ impl Dialer {
             self.inner.local,
             address.to_owned(),
         );
-        self.to_node(address, move || paths.routes(&told, local, follows_moves))
+        let routes = Arc::new(move || paths.routes(&told, local, follows_moves));
+        self.to_node(address, routes)
     }
 
     /// Opens a separate connection to the node at `address` over one of its links.
@@ -144,13 +145,13 @@ impl Dialer {
         link: &NodeAddress,
     ) -> Result<Channel, AddressError> {
         let route = Route::new(&link.address, self.source_on(&link.network));
-        self.to_node(address, move || vec![route.clone()])
+        self.to_node(address, Arc::new(move || vec![route.clone()]))
     }
 
-    fn to_node(&self, address: &str, routes: impl RouteSource) -> Result<Channel, AddressError> {
+    fn to_node(&self, address: &str, routes: RouteSource) -> Result<Channel, AddressError> {
         let (keeper, told) = (self.inner.keeper.clone(), address.to_owned());
         // Evaluated for each connection, because certificates and node addresses change.
-        let introduction = move || keeper.introduction(&told);
+        let introduction = Arc::new(move || keeper.introduction(&told));
         channel_over(address, routes, self.inner.links.clone(), introduction)
     }
 
@@ -173,7 +174,8 @@ impl Dialer {
     /// Opens a separate connection to whichever node of this cluster answers at `host:port`.
     pub(crate) fn any_member(&self, address: &str) -> Result<Channel, AddressError> {
         let keeper = self.inner.keeper.clone();
-        self.connecting(address, move || keeper.introduction_to(Vec::new()))
+        let introduction = Arc::new(move || keeper.introduction_to(Vec::new()));
+        self.connecting(address, introduction)
     }
 
     /// Opens a separate connection that only `config` verifies, for a node that has no certificate yet.
@@ -182,7 +184,7 @@ impl Dialer {
         address: &str,
         config: Arc<ClientConfig>,
     ) -> Result<Channel, AddressError> {
-        self.connecting(address, move || Ok(config.clone().into()))
+        self.connecting(address, Arc::new(move || Ok(config.clone().into())))
     }
 
     /// The shared channel to a node of a paired cluster.
@@ -197,7 +199,8 @@ impl Dialer {
             return Ok(channel.clone());
         }
         let (keeper, cluster) = (self.inner.keeper.clone(), cluster.to_owned());
-        let channel = self.connecting(address, move || keeper.remote_introduction(&cluster))?;
+        let introduction = Arc::new(move || keeper.remote_introduction(&cluster));
+        let channel = self.connecting(address, introduction)?;
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
@@ -223,11 +226,7 @@ impl Dialer {
             .insert(cluster.to_owned(), address);
     }
 
-    fn connecting(
-        &self,
-        address: &str,
-        introduction: impl TlsSource,
-    ) -> Result<Channel, AddressError> {
+    fn connecting(&self, address: &str, introduction: TlsSource) -> Result<Channel, AddressError> {
         channel_from(
             self.inner.local,
             address,
@@ -248,40 +247,32 @@ pub fn stranger(
     address: &str,
     config: Arc<ClientConfig>,
 ) -> Result<Channel, AddressError> {
-    channel_from(local, address, Links::default(), move || {
-        Ok(config.clone().into())
-    })
+    let introduction: TlsSource = Arc::new(move || Ok(config.clone().into()));
+    channel_from(local, address, Links::default(), introduction)
 }
 
 /// Lists the routes for a new connection, most preferred first.
-trait RouteSource: Fn() -> Vec<Route> + Clone + Send + Sync + 'static {}
-impl<F: Fn() -> Vec<Route> + Clone + Send + Sync + 'static> RouteSource for F {}
+type RouteSource = Arc<dyn Fn() -> Vec<Route> + Send + Sync>;
 
-/// Sets up TLS for a new connection.
-trait TlsSource:
-    Fn() -> Result<TlsClientSetup, CertificateStoreError> + Clone + Send + Sync + 'static
-{
-}
-impl<F> TlsSource for F where
-    F: Fn() -> Result<TlsClientSetup, CertificateStoreError> + Clone + Send + Sync + 'static
-{
-}
+/// Sets up TLS for a new connection. Each type of closure would compile tonic's whole client again.
+type TlsSource = Arc<dyn Fn() -> Result<TlsClientSetup, CertificateStoreError> + Send + Sync>;
 
 fn channel_from(
     local: IpAddr,
     address: &str,
     links: Links,
-    introduction: impl TlsSource,
+    introduction: TlsSource,
 ) -> Result<Channel, AddressError> {
     let route = Route::new(address, local);
-    channel_over(address, move || vec![route.clone()], links, introduction)
+    let routes = Arc::new(move || vec![route.clone()]);
+    channel_over(address, routes, links, introduction)
 }
 
 fn channel_over(
     address: &str,
-    routes: impl RouteSource,
+    routes: RouteSource,
     links: Links,
-    introduction: impl TlsSource,
+    introduction: TlsSource,
 ) -> Result<Channel, AddressError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()

@@ -40,7 +40,7 @@ pub use start::Node;
 async fn run_to_completion<T: Send + 'static>(
     initialization: impl Future<Output = Result<T, member::BeginError>> + Send + 'static,
 ) -> Result<T, member::BeginError> {
-    match tokio::spawn(initialization).await {
+    match host_util::spawn(initialization).await {
         Ok(ended) => ended,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

@@ -60,7 +60,7 @@ pub(crate) async fn run(node: NodeHandle, describe: Describe) {
             let key = (operation.id, operation.attempt, operation.is_open());
             let task = before.remove(&key).unwrap_or_else(|| {
                 let attempt = Attempt::new(node.clone(), member.clone(), operation.clone());
-                AbortOnDropHandle::new(tokio::spawn(work(attempt, describe)))
+                AbortOnDropHandle::new(host_util::spawn(work(attempt, describe)))
             });
             tasks.insert(key, task);
         }

@@ -384,7 +384,7 @@ fn may_propose(
     from: NodeId,
     request: &ProposeRequest,
 ) -> Result<(), Status> {
-    let envelope: Envelope = serde_json::from_slice(&request.command)
+    let envelope: Envelope = cluster_model::json::decode(&request.command)
         .map_err(|error| Status::invalid_argument(format!("the command is malformed: {error}")))?;
     let shown = proto::token::parse_bearer(&request.credential);
     let who = match shown {

@@ -233,7 +233,7 @@ impl Remote for RemoteService {
             crate::peer_service::incoming(&member.me, &state, &member.host.monitors, request).await;
         if reply.ready {
             // The first request finds the source's leader and the second connects to it, so the commit needs one round trip.
-            tokio::spawn(async move {
+            host_util::spawn(async move {
                 for _ in 0..2 {
                     let _ =
                         exchange(&member.dialer, &state, &cluster, &remote::Request::Status).await;

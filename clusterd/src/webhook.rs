@@ -71,7 +71,7 @@ pub async fn run(node: NodeHandle, config: option_types::WebhookConfig) {
 async fn report_faults(node: &NodeHandle, config: &option_types::WebhookConfig, queue: &Queue) {
     loop {
         let config = config.clone();
-        let checked = tokio::task::spawn_blocking(move || (config.check(), config.ca_pem()));
+        let checked = host_util::spawn_blocking(move || (config.check(), config.ca_pem()));
         if let Ok((checked, ca_pem)) = checked.await {
             let cause = checked.err().or_else(|| queue.failure.locked().clone());
             let faults = node.faults();

@@ -406,7 +406,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
             sent_ns: last.timings.final_sent_ns,
             received_ns: at_ns,
         };
-        let loading = tokio::spawn(async move { sink.load_device_state(state, passage).await });
+        let loading = host_util::spawn(async move { sink.load_device_state(state, passage).await });
         let loaded = tokio::time::timeout_at(self.deadline.at, loading)
             .await
             .map_err(|_| self.timeout_error())?;

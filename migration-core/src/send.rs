@@ -307,7 +307,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
             tracing::warn!(%error, "the monitor is responding slowly");
         }
         if let Some(stop_dirty_log) = self.stop_dirty_log.take() {
-            let stopped = tokio::task::spawn_blocking(stop_dirty_log).await;
+            let stopped = host_util::spawn_blocking(stop_dirty_log).await;
             if let Err(error) = flatten("stop the dirty log", stopped) {
                 tracing::warn!(%error, "dirty logging may still be enabled, which slows the guest");
             }

@@ -80,7 +80,7 @@ impl monitor_server::Monitor for Control {
         _: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (send, answers) = mpsc::channel(STREAM_MAX);
-        tokio::spawn(watch(self.monitor.clone(), send));
+        host_util::spawn(watch(self.monitor.clone(), send));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
@@ -336,7 +336,7 @@ impl monitor_server::Monitor for Control {
         request: Request<Streaming<wire::ConsoleInput>>,
     ) -> Result<Response<Self::ConsoleStream>, Status> {
         let (send, answers) = mpsc::channel(STREAM_MAX);
-        tokio::spawn(console(self.monitor.clone(), request.into_inner(), send));
+        host_util::spawn(console(self.monitor.clone(), request.into_inner(), send));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
@@ -393,7 +393,7 @@ impl monitor_server::Monitor for Control {
 async fn finish<T: Send + 'static>(
     step: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::spawn(step)
+    host_util::spawn(step)
         .await
         .map_err(|error| Status::internal(format!("the monitor failed: {error}")))
 }

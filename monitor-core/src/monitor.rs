@@ -208,7 +208,7 @@ impl Monitor {
             ended: CancellationToken::new(),
         });
         events.forward_to(&monitor);
-        tokio::spawn(storage_lease::renew(Arc::downgrade(&monitor)));
+        host_util::spawn(storage_lease::renew(Arc::downgrade(&monitor)));
         Ok(monitor)
     }
 
@@ -332,7 +332,7 @@ fn wants_rekey(state: &DiskState) -> bool {
 
 /// Runs blocking work off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
+    match host_util::spawn_blocking(work).await {
         Ok(value) => value,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }

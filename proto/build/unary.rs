@@ -48,16 +48,17 @@ pub fn rewrite(descriptors: &FileDescriptorSet, out_dir: &Path) -> Result<(), Bo
 }
 
 fn rewrite_client(code: &mut String, route: &str) -> Option<()> {
-    const CODEC: &str = "tonic_prost::ProstCodec::default()";
     const CALL: &str = "self.inner.unary(req, path, codec).await";
     let at = code.find(route)?;
-    let codec = code[..at].rfind(CODEC)?;
-    let call = at + code[at..].find(CALL)?;
-    code.replace_range(
-        call..call + CALL.len(),
-        "crate::unary::decode_response(self.inner.unary(crate::unary::erase_request(req), path, codec).await?)",
+    let start = code[..at].rfind("self.inner\n")?;
+    let end = at + code[at..].find(CALL)? + CALL.len();
+    // The replaced text must be the body of one function.
+    (!code[start..end].contains(" fn ")).then_some(())?;
+    let replacement = format!(
+        "let request = crate::unary::erase_request(request.into_request());
+            crate::unary::decode_response(crate::unary::call(&mut self.inner, request, {route}).await?)"
     );
-    code.replace_range(codec..codec + CODEC.len(), "crate::unary::ErasedCodec");
+    code.replace_range(start..end, &replacement);
     Some(())
 }
 

@@ -19,7 +19,7 @@ pub fn of_stream(
 ) {
     let (near, far) = tokio::io::duplex(PIPE_BYTES);
     let (outgoing, mut sink) = tokio::io::split(far);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let mut incoming = std::pin::pin!(incoming);
         while let Some(Ok(data)) = incoming.next().await {
             if sink.write_all(&data).await.is_err() {

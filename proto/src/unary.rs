@@ -108,8 +108,31 @@ pub(crate) fn decode_response<M: Message>(
     }
 }
 
+/// Makes one unary call. `route` is `/SERVICE/METHOD`.
+pub(crate) async fn call<T>(
+    grpc: &mut tonic::client::Grpc<T>,
+    mut request: Request<Outgoing>,
+    route: &'static str,
+) -> Result<Response<Bytes>, Status>
+where
+    T: tonic::client::GrpcService<Body>,
+    T::Error: Into<StdError>,
+    T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+    <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+{
+    grpc.ready().await.map_err(|error| {
+        let error: StdError = error.into();
+        Status::unknown(format!("Service was not ready: {error}"))
+    })?;
+    let (service, method) = route[1..].split_once('/').unwrap_or_default();
+    let method = tonic::GrpcMethod::new(service, method);
+    request.extensions_mut().insert(method);
+    let path = http::uri::PathAndQuery::from_static(route);
+    grpc.unary(request, path, ErasedCodec).await
+}
+
 /// Decodes a request and calls one method of the service `T`.
-type Handler<T> = fn(Arc<T>, Request<Bytes>) -> BoxFuture<Response<Outgoing>, Status>;
+type Handler<T> = fn(Arc<T>, Request<Bytes>) -> Answer;
 
 /// Answers one unary call.
 pub(crate) fn serve<T, B>(
@@ -124,24 +147,30 @@ where
     B::Error: Into<StdError> + Send,
 {
     let is_public = request.uri().path().starts_with("/baton.admin.v1.");
-    let method = Method(service, handler, is_public);
+    let call = Box::new(move |request| handler(Arc::clone(&service), request));
+    let method = Method { call, is_public };
     Box::pin(async move { Ok(grpc.unary(method, request).await) })
 }
 
-/// The last field tells whether anyone can call the method.
-struct Method<T>(Arc<T>, Handler<T>, bool);
+type Answer = BoxFuture<Response<Outgoing>, Status>;
 
-impl<T> tonic::server::UnaryService<Bytes> for Method<T> {
+struct Method {
+    call: Box<dyn Fn(Request<Bytes>) -> Answer + Send>,
+    /// Whether anyone can call the method.
+    is_public: bool,
+}
+
+impl tonic::server::UnaryService<Bytes> for Method {
     type Response = Outgoing;
-    type Future = BoxFuture<Response<Outgoing>, Status>;
+    type Future = Answer;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        if self.2
+        if self.is_public
             && let Err(refusal) = crate::field_count::check(request.get_ref())
         {
             return Box::pin(std::future::ready(Err(refusal)));
         }
-        (self.1)(Arc::clone(&self.0), request)
+        (self.call)(request)
     }
 }
 

@@ -21,7 +21,11 @@ pub const WINDOW_BYTES: u32 = 8 << 20;
 
 /// A channel to the server on `path`; connects at first use and again after the server restarted.
 pub fn channel(path: impl Into<PathBuf>) -> Channel {
-    let path = path.into();
+    channel_to(path.into())
+}
+
+/// Not generic, because each connector type compiles tonic's whole client again.
+fn channel_to(path: PathBuf) -> Channel {
     // The address is not used: the connector knows the path.
     Endpoint::from_static("http://unix.invalid")
         .connect_timeout(CONNECT_TIMEOUT)

@@ -156,7 +156,7 @@ impl CopyService {
         };
         let (send, batches) = mpsc::channel(1);
         let read = backup_reader::read(directory, backup, send, reporter.throttled());
-        let _reader = AbortOnDropHandle::new(tokio::spawn(read));
+        let _reader = AbortOnDropHandle::new(host_util::spawn(read));
         let parts = ReceiverStream::new(batches).flat_map(futures::stream::iter);
         let parts: Parts = parts.boxed();
 
@@ -273,7 +273,7 @@ impl Reporter {
 
     /// Runs a copy until it ends or the caller disconnects.
     fn spawn(self, copy: impl Future<Output = Result<(), Status>> + Send + 'static) {
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let copied = tokio::select! {
                 copied = copy => copied,
                 () = self.0.closed() => return,

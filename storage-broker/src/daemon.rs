@@ -252,7 +252,7 @@ impl Broker for BrokerService {
                     swaps => swaps.min(FLOOD_ROUNDS_THOROUGH),
                 };
                 // In a separate task, the test removes its scratch file even if the caller disconnects.
-                let test = tokio::spawn(async move { certify_export(&sides, swaps).await });
+                let test = host_util::spawn(async move { certify_export(&sides, swaps).await });
                 let tested = test
                     .await
                     .map_err(|error| Status::internal(error.to_string()))?;

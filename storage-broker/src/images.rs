@@ -133,7 +133,7 @@ pub(crate) async fn sum(
     let disk = disk_ref(request.disk.unwrap_or_default())?;
     let opened = open(&opener((&store, dialer), &disk), &disk).await?;
     let (send, contents) = mpsc::channel(1);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let report = |bytes| {
             let sha256 = Vec::new();
             // A slow client skips this report.

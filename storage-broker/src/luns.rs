@@ -268,7 +268,7 @@ impl luns_server::Luns for LunService {
         let (luns, mut updates) = (self.0.clone(), request.into_inner());
         let (messages, receiver) = mpsc::unbounded_channel();
         let stream = luns.calls.connect(messages.clone());
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let mut sent = None;
             while let Ok(Some(update)) = updates.message().await {
                 let message = match luns.update(stream, update).await {

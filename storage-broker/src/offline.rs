@@ -71,7 +71,7 @@ async fn with_lun<T: Send + 'static>(
         url: url.clone(),
         usage: Use::Read,
     };
-    let worked = tokio::task::spawn_blocking(move || {
+    let worked = host_util::spawn_blocking(move || {
         let array = device.attach()?;
         let identity = Lun::identify(&*array)?;
         Ok::<_, ServerError>(work(Lun::open(array, identity)?, identity)?)

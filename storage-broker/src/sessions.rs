@@ -73,7 +73,7 @@ impl SessionServer {
         // Ceph locks no account, so its clients may try as often as they like.
         let pool = Arc::new(Pool::new(matches!(url, SessionUrl::Smb(_))));
         let tidied = pool.clone();
-        let tidying = tokio::spawn(async move {
+        let tidying = host_util::spawn(async move {
             loop {
                 tokio::time::sleep(TIDY_INTERVAL).await;
                 tidied.tidy().await;
@@ -104,7 +104,7 @@ impl SessionServer {
         self.shared.pool.replace(storage);
         let slots = self.shared.slots.locked();
         for slot in slots.values().filter_map(Weak::upgrade) {
-            tokio::spawn(async move { slot.leave_old_account().await });
+            host_util::spawn(async move { slot.leave_old_account().await });
         }
     }
 

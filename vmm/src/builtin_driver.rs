@@ -56,7 +56,7 @@ pub async fn start(
     let rdma = handles.rdma.clone();
     let (guest, lapsed) = (events.guest(), events.lapsed());
     let platform = platform::build(spec, handles, guest, lapsed).await?;
-    tokio::spawn(watch_for_halt(Arc::downgrade(&platform.machine)));
+    host_util::spawn(watch_for_halt(Arc::downgrade(&platform.machine)));
     let driver = Arc::new(KvmDriver {
         platform,
         throttle: Mutex::default(),

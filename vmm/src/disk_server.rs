@@ -135,7 +135,7 @@ pub(crate) fn serve(
         disk,
         read_only,
     }];
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let served = closed.run_until_cancelled(nbd::serve_child(socket, &export));
         if let Some(Err(error)) = served.await {
             tracing::warn!(%error, "QEMU's connection to a disk was lost");

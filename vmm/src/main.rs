@@ -272,7 +272,7 @@ async fn run(begun: Prepared) -> anyhow::Result<()> {
         .add_service(Control::new(monitor.clone()))
         .add_service(Control::disk_fill(monitor.clone()))
         .serve_with_incoming_shutdown(callers, monitor.ended().clone().cancelled_owned());
-    let mut server = tokio::spawn(server);
+    let mut server = host_util::spawn(server);
     tracing::info!("ready");
     loop {
         tokio::select! {

@@ -54,7 +54,7 @@ async fn accept(socket: &Path) -> io::Result<()> {
     let gateways = Gateways::default();
     while let Some(monitor) = monitors.next().await {
         let served = serve_monitor(monitor?, gateways.clone());
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             if let Err(error) = served.await {
                 eprintln!("vmm: cannot connect a NIC: {error}");
             }
@@ -128,12 +128,12 @@ fn start(mac: Mac) -> io::Result<Gateway> {
     let (reader, mut writer) = UnixStream::from_std(near)?.into_split();
     let (from_guest, mut sent) = mpsc::channel::<Vec<u8>>(FRAMES_MAX);
     let (received, to_guest) = broadcast::channel(FRAMES_MAX);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         while let Some(frame) = sent.recv().await
             && writer.write_all(&frame).await.is_ok()
         {}
     });
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let mut reader = BufReader::new(reader);
         while let Ok(frame) = read_frame(&mut reader).await
             && received.send(frame).is_ok()

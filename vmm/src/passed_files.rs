@@ -54,7 +54,7 @@ impl PassedFiles {
     ) -> io::Result<()> {
         let connections = proto::unix::accept_on(listener)?;
         let handed = self.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let mut connections = std::pin::pin!(proto::unix::only_from(connections, users));
             while let Some(connection) = connections.next().await {
                 // Closing the connection tells the sender that the file has arrived.

@@ -248,7 +248,7 @@ impl Hypervisor for QemuDriver {
         let client = json!({ "protocol": "vnc", "fdname": name, "skipauth": true });
         self.guest.call("add_client", client).await?;
         let gate_open = self.guest.requests.watch();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             consoles::screen(server, viewer, gate_open).await;
             drop(seat);
         });

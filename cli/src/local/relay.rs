@@ -72,7 +72,7 @@ impl Relay {
             socket.set_reuseaddr(true)?;
             socket.bind(front)?;
             let listener = socket.listen(1024)?;
-            tasks.push(tokio::spawn(accept(listener, back, links.clone())));
+            tasks.push(host_util::spawn(accept(listener, back, links.clone())));
         }
         Ok(Relay { links, tasks })
     }

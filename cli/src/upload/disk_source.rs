@@ -51,7 +51,7 @@ impl DiskSource {
                 let mut offset = from;
                 while offset < local.disk_bytes() {
                     let local = local.clone();
-                    let read = tokio::task::spawn_blocking(move || read(&local, offset)).await;
+                    let read = host_util::spawn_blocking(move || read(&local, offset)).await;
                     let chunks = read.map_err(std::io::Error::other)?.map_err(|error| {
                         CliError::Local(format!("cannot read the image at byte {offset}: {error}; it may be damaged or truncated"))
                     })?;

@@ -483,7 +483,7 @@ fn id_of(node: &Node, envelope: &Envelope, beginning: String) -> Result<(), Prop
 /// Limits an entry's size. The state keeps thousands of requests and events, so a learner could otherwise fill every
 /// node's memory.
 fn small_enough(node: &Node, envelope: &Envelope) -> Result<(), ProposalDenied> {
-    let bytes = serde_json::to_vec(envelope).map_or(usize::MAX, |json| json.len());
+    let bytes = crate::json::encode(envelope).map_or(usize::MAX, |json| json.len());
     if envelope.request.0.len() <= OWN_REQUEST_BYTES_MAX && bytes <= OWN_ENTRY_BYTES_MAX {
         Ok(())
     } else {

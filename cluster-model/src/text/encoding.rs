@@ -11,6 +11,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::json;
+
 const START: char = '\u{fdd0}';
 const FACT: char = '\u{fdd1}';
 const END: char = '\u{fdd2}';
@@ -116,9 +118,9 @@ pub(super) fn shorten(text: &str, bytes_max: usize) -> String {
 
 /// A copy of `value` with U+FFFD for each marker in its strings, or `None` if there is no marker.
 pub(crate) fn sanitized<T: Serialize + DeserializeOwned>(value: &T) -> Option<T> {
-    let json = serde_json::to_string(value).ok()?;
+    let json = String::from_utf8(json::encode(value).ok()?).ok()?;
     if !MARKERS.iter().any(|marker| json.contains(*marker)) {
         return None;
     }
-    serde_json::from_str(&json.replace(MARKERS, "\u{fffd}")).ok()
+    json::decode(json.replace(MARKERS, "\u{fffd}").as_bytes()).ok()
 }

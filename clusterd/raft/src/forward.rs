@@ -203,9 +203,10 @@ impl<M: Machine> RaftHandle<M> {
     /// `InvalidArgument` guarantees that the command was not written. After other errors, it may have been.
     pub async fn serve_propose(&self, request: ProposeRequest) -> Result<ProposeReply, Status> {
         // Validate before proposing, because an unreadable entry would stop every node.
-        let command = serde_json::from_slice::<M::Command>(&request.command).map_err(|error| {
-            Status::invalid_argument(format!("the command is malformed: {error}"))
-        })?;
+        let command =
+            cluster_model::json::decode::<M::Command>(&request.command).map_err(|error| {
+                Status::invalid_argument(format!("the command is malformed: {error}"))
+            })?;
         self.may_write(&command)
             .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
         match self

@@ -85,7 +85,7 @@ impl<M: Machine> RaftHandle<M> {
         let leadership = status::watch_leadership(raft.clone());
         let reads = reads::start(raft.clone(), options.patience);
         let proposals = proposer::start(raft.clone(), options.patience);
-        tokio::spawn(stall::supervise(raft.clone(), store.clone()));
+        host_util::spawn(stall::supervise(raft.clone(), store.clone()));
         let Published {
             state,
             applied,
@@ -425,7 +425,7 @@ impl<M: Machine> RaftHandle<M> {
 }
 
 pub(super) fn encode(command: &impl serde::Serialize) -> Result<Bytes, ProposeError> {
-    let bytes = serde_json::to_vec(command).map_err(|error| ProposeError::Malformed {
+    let bytes = cluster_model::json::encode(command).map_err(|error| ProposeError::Malformed {
         why: error.to_string(),
     })?;
     if bytes.len() > COMMAND_BYTES_MAX {
@@ -435,7 +435,7 @@ pub(super) fn encode(command: &impl serde::Serialize) -> Result<Bytes, ProposeEr
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, ProposeError> {
-    serde_json::from_slice(bytes).map_err(|error| ProposeError::Malformed {
+    cluster_model::json::decode(bytes).map_err(|error| ProposeError::Malformed {
         why: error.to_string(),
     })
 }

@@ -3,7 +3,7 @@
 //! The JSON is converted in memory each time it is read. No file is rewritten, so a crash cannot leave a node half
 //! converted; the old data disappears with normal log compaction. Every function returns `None` for other input.
 
-use cluster_model::{ClusterState, DiskId, Envelope, Issuing, LogIndex, Sha256};
+use cluster_model::{ClusterState, DiskId, Envelope, Issuing, LogIndex, Sha256, json};
 use serde_json::{Value, json};
 
 /// The size of an uncompressed P-256 point, which ends a certificate's `subjectPublicKeyInfo`.
@@ -11,7 +11,7 @@ const PUBLIC_KEY_BYTES: usize = 65;
 
 /// Converts one of the commands whose format has changed.
 pub(crate) fn envelope(json: &[u8]) -> Option<Envelope> {
-    let mut envelope: Value = serde_json::from_slice(json).ok()?;
+    let mut envelope: Value = json::decode(json).ok()?;
     let command = envelope.get_mut("command")?.as_object_mut()?;
     let (name, fields) = command.iter_mut().next()?;
     match name.as_str() {
@@ -22,12 +22,12 @@ pub(crate) fn envelope(json: &[u8]) -> Option<Envelope> {
         "rotate-authority" => authority(fields),
         _ => None,
     }?;
-    serde_json::from_value(envelope).ok()
+    json::decode_value(&envelope).ok()
 }
 
 /// Converts the state in a snapshot.
 pub(crate) fn state(json: &[u8]) -> Option<ClusterState> {
-    let mut state: Value = serde_json::from_slice(json).ok()?;
+    let mut state: Value = json::decode(json).ok()?;
     add(&mut state, "level", json!(0))?;
     // Replay detects duplicate requests by `answer_order` alone.
     *state.get_mut("answers")? = json!({});
@@ -46,14 +46,14 @@ pub(crate) fn state(json: &[u8]) -> Option<ClusterState> {
         vm_disks(vm, &volumes)?;
     }
     authority(state.pointer_mut("/trust/authority")?)?;
-    serde_json::from_value(state).ok()
+    json::decode_value(&state).ok()
 }
 
 /// Converts the level 0 description of an issuing CA, which held its certificate instead of its key's hash.
 pub fn level0_issuing(mut issuing: Value) -> Option<Issuing> {
     let certificate = Certificate::parse(take(&mut issuing, "certificate_pem")?.as_str()?)?;
     add(&mut issuing, "key", json!(certificate.key))?;
-    serde_json::from_value(issuing).ok()
+    json::decode_value(&issuing).ok()
 }
 
 fn facts(node: &mut Value) -> Option<()> {

@@ -248,7 +248,7 @@ async fn begin<M: Machine>(
 ) -> Result<RaftHandle<M>, StartError> {
     let config = Arc::new(options.config()?);
     let (dir, node, create) = (options.dir.clone(), options.node, options.create);
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = host_util::spawn_blocking(move || {
         let (snapshots, snapshot) = SnapshotDir::open::<M>(OsFiles, &dir.join("snapshots"))?;
         let last = snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
         let disk = SledDisk::open(&dir, create)?;

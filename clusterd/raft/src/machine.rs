@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use cluster_model::{ClusterState, Envelope, LogIndex, Reply};
+use cluster_model::{ClusterState, Envelope, LogIndex, Reply, json};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -32,7 +32,7 @@ pub trait Machine:
     /// # Errors
     /// If the format is unknown.
     fn decode_command(json: &[u8]) -> serde_json::Result<Self::Command> {
-        serde_json::from_slice(json)
+        json::decode(json)
     }
 
     /// Converts a state in an earlier format. Returns `None` for any other input.
@@ -76,7 +76,7 @@ impl Machine for ClusterState {
     }
 
     fn decode_command(json: &[u8]) -> serde_json::Result<Envelope> {
-        serde_json::from_slice(json).or_else(|error| level0::envelope(json).ok_or(error))
+        json::decode(json).or_else(|error| level0::envelope(json).ok_or(error))
     }
 
     fn convert(json: &[u8]) -> Option<ClusterState> {

@@ -43,7 +43,7 @@ pub(super) struct Proposal {
 /// `patience`.
 pub(super) fn start<M: Machine>(raft: Raft<M>, patience: Duration) -> mpsc::Sender<Proposal> {
     let (proposals, waiting) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(run(raft, waiting, patience));
+    host_util::spawn(run(raft, waiting, patience));
     proposals
 }
 
@@ -64,7 +64,7 @@ async fn run<M: Machine>(raft: Raft<M>, mut waiting: mpsc::Receiver<Proposal>, p
         }
         match raft.client_write_many(commands).await {
             Ok(results) => {
-                let round = tokio::spawn(async move {
+                let round = host_util::spawn(async move {
                     // After this the proposers have given up, too.
                     let _ = tokio::time::timeout(patience, answer(results, answers)).await;
                 });

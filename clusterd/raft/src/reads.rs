@@ -56,7 +56,7 @@ impl From<WaitError> for ReadError {
 /// Starts the task that runs the rounds; it ends with the last sender.
 pub(super) fn start<M: Machine>(raft: Raft<M>, patience: Duration) -> mpsc::Sender<ReadWaiter> {
     let (requests, mut waiting) = mpsc::channel::<ReadWaiter>(WAITING_MAX);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let mut round = Vec::new();
         while waiting.recv_many(&mut round, WAITING_MAX).await > 0 {
             let confirmed = confirm(&raft, patience).await;

@@ -153,7 +153,7 @@ impl<M: Machine> RaftRpc for RaftService<M> {
         }
         let data = SnapshotData(content.into());
         // Validate first, because a snapshot that openraft cannot install would stop this node.
-        let (meta, data) = tokio::task::spawn_blocking(move || {
+        let (meta, data) = host_util::spawn_blocking(move || {
             super::snapshot::decode::<M>(&data).map(|(meta, _)| (meta, data))
         })
         .await

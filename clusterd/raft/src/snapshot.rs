@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cluster_model::ClusterState;
+use cluster_model::{ClusterState, json};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -56,7 +56,7 @@ pub(super) fn encode(
     out.extend_from_slice(&header);
     let at = out.len();
     out.extend_from_slice(&[0; 8]);
-    serde_json::to_writer(&mut out, state).map_err(json)?;
+    json::append(&mut out, state).map_err(json)?;
     let length = (out.len() - at - 8) as u64;
     out[at..at + 8].copy_from_slice(&length.to_le_bytes());
     out.extend_from_slice(&xxh3_64(&out).to_le_bytes());
@@ -96,7 +96,7 @@ fn open(data: &SnapshotData) -> Result<(Header, &[u8]), DecodeError> {
 /// Reads the state back and checks that it is the one that was encoded.
 pub(super) fn decode<M: Machine>(data: &SnapshotData) -> Result<(SnapshotMeta, M), DecodeError> {
     let (header, json) = open(data)?;
-    let (digest, state) = match serde_json::from_slice::<M>(json) {
+    let (digest, state) = match json::decode::<M>(json) {
         Ok(state) => (state.digest(), state),
         Err(error) => match M::convert(json) {
             // The stored digest covers the state in its old format.

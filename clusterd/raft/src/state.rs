@@ -198,7 +198,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         let reply = state.apply(index, &command);
                         commands.push((index, command));
                         if responder.is_some() {
-                            answer = serde_json::to_vec(&reply)
+                            answer = cluster_model::json::encode(&reply)
                                 .map_err(|error| {
                                     invalid(DecodeError::new("reply", error.to_string()))
                                 })?
@@ -330,7 +330,7 @@ impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for Builder<M> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
+    host_util::spawn_blocking(work)
         .await
         .map_err(|error| io::Error::other(error.to_string()))?
 }

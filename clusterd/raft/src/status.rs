@@ -73,7 +73,7 @@ pub(super) fn watch_leadership<M: Machine>(raft: Raft<M>) -> watch::Receiver<Lea
     let mut last_seen = None;
     let first = read(&metrics.borrow_watched(), 0, &mut last_seen);
     let (published, receiver) = watch::channel(first);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         // Ends with openraft.
         while metrics.changed().await.is_ok() {
             let changes = published.borrow().changes;

@@ -569,7 +569,7 @@ fn pass_on<T: Send + 'static, O: Send + 'static>(
     output: fn(T) -> O,
 ) -> mpsc::Receiver<Result<O, Status>> {
     let (sender, receiver) = mpsc::channel(CONSOLE_QUEUE);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         loop {
             let chunk = match from.message().await {
                 Ok(Some(chunk)) => Ok(output(chunk)),

@@ -15,6 +15,7 @@ mod scope;
 mod stages;
 mod targets;
 
+use futures::future::BoxFuture;
 use tonic::{Request, Status, Streaming};
 
 pub(super) use self::digest::digest;
@@ -32,16 +33,20 @@ pub(super) struct Input<T> {
 
 impl AdminService {
     /// Passes a request for the call `name` through every stage.
-    pub(super) async fn enter<R: Targeted>(
-        &self,
+    ///
+    /// The stages are not generic, so that they are compiled once and not for every call.
+    pub(super) fn enter<'r>(
+        &'r self,
         name: &'static str,
-        request: Request<R>,
-    ) -> Result<Admitted<R>, Status> {
-        let (head, message) = split(request);
-        let authenticated = Authenticated::new(self, name, head).await?;
-        let permitted = authenticated.check_role(message.target())?;
-        let validated = permitted.validate(message)?;
-        validated.check_scope().await
+        head: Request<()>,
+        message: &'r dyn Targeted,
+    ) -> BoxFuture<'r, Result<Admitted, Status>> {
+        Box::pin(async move {
+            let authenticated = Authenticated::new(self, name, head).await?;
+            let permitted = authenticated.check_role(message.target())?;
+            let validated = permitted.validate(message)?;
+            validated.check_scope().await
+        })
     }
 
     /// Like [`AdminService::enter`], for a client's stream. No message is read before the role is checked.
@@ -49,26 +54,20 @@ impl AdminService {
         &self,
         name: &'static str,
         request: Request<Streaming<R>>,
-    ) -> Result<Admitted<Input<R>>, Status> {
+    ) -> Result<(Admitted, Input<R>), Status> {
         let (head, mut rest) = split(request);
         let authenticated = Authenticated::new(self, name, head).await?;
         let permitted = authenticated.check_role(Target::None)?;
         let first = rest.message().await?;
         let first = first.ok_or_else(|| invalid("the stream ended before its first message"))?;
-        let validated = permitted.validate(first)?;
+        let validated = permitted.validate(&first)?;
         let admitted = validated.check_scope().await?;
-        Ok(Admitted {
-            principal: admitted.principal,
-            request: Input {
-                first: admitted.request,
-                rest,
-            },
-            exit: admitted.exit,
-        })
+        Ok((admitted, Input { first, rest }))
     }
 }
 
-fn split<T>(request: Request<T>) -> (Request<()>, T) {
+/// Separates a request's metadata from its message.
+pub(super) fn split<T>(request: Request<T>) -> (Request<()>, T) {
     let (metadata, extensions, message) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), message)
 }
@@ -99,8 +98,9 @@ macro_rules! grpc_service {
                     request: tonic::Request<$unary_request>,
                 ) -> Result<tonic::Response<$unary_reply>, tonic::Status> {
                     let name = stringify!($unary_request).trim_end_matches("Request");
-                    let call = self.pipeline().enter(name, request).await?;
-                    let reply = $handlers::$unary(self, &call.principal, call.request).await;
+                    let (head, request) = $crate::admin::pipeline::split(request);
+                    let call = self.pipeline().enter(name, head, &request).await?;
+                    let reply = $handlers::$unary(self, &call.principal, request).await;
                     call.exit.reply(reply)
                 }
             )*
@@ -112,8 +112,9 @@ macro_rules! grpc_service {
                     request: tonic::Request<$down_request>,
                 ) -> Result<tonic::Response<Self::$down_stream>, tonic::Status> {
                     let name = stringify!($down_stream).trim_end_matches("Stream");
-                    let call = self.pipeline().enter(name, request).await?;
-                    let replies = $handlers::$down(self, &call.principal, call.request).await;
+                    let (head, request) = $crate::admin::pipeline::split(request);
+                    let call = self.pipeline().enter(name, head, &request).await?;
+                    let replies = $handlers::$down(self, &call.principal, request).await;
                     call.exit.stream(replies)
                 }
             )*)?
@@ -123,8 +124,8 @@ macro_rules! grpc_service {
                     request: tonic::Request<tonic::Streaming<$up_request>>,
                 ) -> Result<tonic::Response<$up_reply>, tonic::Status> {
                     let name = stringify!($up_request).trim_end_matches("Request");
-                    let call = self.pipeline().enter_stream(name, request).await?;
-                    let reply = $handlers::$up(self, &call.principal, call.request).await;
+                    let (call, request) = self.pipeline().enter_stream(name, request).await?;
+                    let reply = $handlers::$up(self, &call.principal, request).await;
                     call.exit.reply(reply)
                 }
             )*)?
@@ -136,8 +137,8 @@ macro_rules! grpc_service {
                     request: tonic::Request<tonic::Streaming<$both_request>>,
                 ) -> Result<tonic::Response<Self::$both_stream>, tonic::Status> {
                     let name = stringify!($both_stream).trim_end_matches("Stream");
-                    let call = self.pipeline().enter_stream(name, request).await?;
-                    let replies = $handlers::$both(self, &call.principal, call.request).await;
+                    let (call, request) = self.pipeline().enter_stream(name, request).await?;
+                    let replies = $handlers::$both(self, &call.principal, request).await;
                     call.exit.stream(replies)
                 }
             )*)?

@@ -96,7 +96,7 @@ impl AdminService {
     ) -> Result<T, Status> {
         let permit = self.planners.clone().acquire_owned().await;
         let state = self.cluster_state()?;
-        let planning = tokio::task::spawn_blocking(move || {
+        let planning = host_util::spawn_blocking(move || {
             let _permit = permit;
             planner(&state)
         });

@@ -509,7 +509,7 @@ impl Executor {
         });
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
-        self.building = Some(tokio::spawn(async move {
+        self.building = Some(host_util::spawn(async move {
             // A destination is ready only once its monitor exists, so no memory is sent unless it has every LUN.
             if let Some(connection) = connection {
                 file.set_lun_devices(connection.await?);

@@ -32,7 +32,7 @@ impl<P: Send + 'static> Proposer<P> {
     ) -> (Self, Duration) {
         let steady_ms = || clock.boottime_ns() / 1_000_000;
         let (state, now_ms) = (log.state(), steady_ms());
-        let planning = tokio::task::spawn_blocking(move || {
+        let planning = host_util::spawn_blocking(move || {
             let begun = Instant::now();
             let due = plan(&mut self.planner, &state, now_ms).into_iter();
             let due = due.filter(|(controller, command)| {

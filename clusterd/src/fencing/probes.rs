@@ -73,7 +73,7 @@ impl Round {
     fn start(agents: BTreeMap<String, FenceAgent>) -> Round {
         let (sender, results) = watch::channel(BTreeMap::new());
         let probes = Vec::from_iter(agents.into_iter().map(probe));
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let mut probes = futures::stream::iter(probes).buffer_unordered(AGENTS_TOGETHER);
             while let Some((node, probe)) = probes.next().await {
                 sender.send_modify(|results| drop(results.insert(node, probe)));

@@ -83,7 +83,7 @@ pub(crate) struct Appliance {
 impl Appliance {
     pub(super) async fn start(host: Host, disks: Vec<DiskReader>) -> Result<Appliance, Error> {
         let failed = |error: std::io::Error| Error::Appliance(format!("{CACHE}: {error}"));
-        let _ = tokio::task::spawn_blocking(remove_abandoned_directories).await;
+        let _ = host_util::spawn_blocking(remove_abandoned_directories).await;
         // The directory is removed after the start, so that a crash cannot leave the overlays' data behind.
         let directory = (tempfile::Builder::new().prefix(DIRECTORY_PREFIX))
             .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))

@@ -92,9 +92,9 @@ impl Sessions {
             jobs,
             started,
             used_at: Mutex::new(Instant::now()),
-            task: tokio::spawn(serve(host, disks, report, queue)).abort_handle(),
+            task: host_util::spawn(serve(host, disks, report, queue)).abort_handle(),
         });
-        tokio::spawn(expire(self.clone(), Arc::downgrade(&session)));
+        host_util::spawn(expire(self.clone(), Arc::downgrade(&session)));
         sessions.push(session.clone());
         Ok(session)
     }

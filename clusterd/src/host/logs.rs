@@ -20,7 +20,7 @@ pub async fn keep_short(data_dir: PathBuf) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let folder = data_dir.clone();
         // A slow disk must not block the threads that renew the lease.
-        let _ = tokio::task::spawn_blocking(move || rotate_all(&folder)).await;
+        let _ = host_util::spawn_blocking(move || rotate_all(&folder)).await;
     }
 }
 

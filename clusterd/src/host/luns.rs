@@ -131,7 +131,7 @@ async fn link(
                     let routes = routes.relays.into_iter();
                     broker.relays().attach_luns(routes.map(|(id, relay)| (VolumeId(id), relay)).collect());
                 }
-                Some(Message::SignedIn(verdict)) => drop(tokio::spawn(report(me, log.clone(), verdict))),
+                Some(Message::SignedIn(verdict)) => drop(host_util::spawn(report(me, log.clone(), verdict))),
                 None => {}
             },
         }

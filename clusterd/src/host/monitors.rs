@@ -131,7 +131,7 @@ impl Monitors {
     fn serve_reserved_ports(&self, folder: &Path, startup: Duration) {
         if let Some(ports) = self.inner.reserved_ports.get() {
             // The task ends when the monitor exits.
-            tokio::spawn(ports.clone().serve(directory::socket(folder), startup));
+            host_util::spawn(ports.clone().serve(directory::socket(folder), startup));
         }
     }
 

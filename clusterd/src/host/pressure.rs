@@ -52,7 +52,7 @@ pub async fn sample(monitors: Monitors, published: watch::Sender<Arc<Pressure>>)
             .iter()
             .map(|(nonce, monitor)| (*nonce, monitor.pid))
             .collect();
-        let Ok((now, memory_permille)) = tokio::task::spawn_blocking(move || {
+        let Ok((now, memory_permille)) = host_util::spawn_blocking(move || {
             (read(&pids), memory_permille(&text("/proc/pressure/memory")))
         })
         .await

@@ -103,7 +103,7 @@ impl San {
                 }
             }
         };
-        tokio::task::spawn_blocking(connect).await?
+        host_util::spawn_blocking(connect).await?
     }
 
     /// Deletes unneeded ports until the task is dropped, including those of an earlier daemon.
@@ -119,7 +119,7 @@ impl San {
                 };
                 // A replica that lags, as after a restart, may not know a VM that is running here.
                 let is_done = log.raft.read_index().await.is_ok()
-                    && tokio::task::spawn_blocking(delete).await.unwrap_or(false);
+                    && host_util::spawn_blocking(delete).await.unwrap_or(false);
                 if !is_done {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;

@@ -38,7 +38,7 @@ pub(crate) async fn watch(
         let links = match used.is_empty() {
             true => Ok(Vec::new()),
             // The kernel blocks the request while another process reconfigures the network.
-            false => (tokio::task::spawn_blocking(netlink::links).await)
+            false => (host_util::spawn_blocking(netlink::links).await)
                 .unwrap_or_else(|error| Err(error.into())),
         };
         match links {

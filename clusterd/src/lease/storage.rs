@@ -32,7 +32,7 @@ impl<K: Eq + std::hash::Hash> Calls<K> {
     /// Drops `call` if an earlier one for this key is still running.
     pub(super) fn start(&mut self, key: K, call: impl Future<Output = ()> + Send + 'static) {
         self.0.retain(|_, task| !task.is_finished());
-        (self.0.entry(key)).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(call)));
+        (self.0.entry(key)).or_insert_with(|| AbortOnDropHandle::new(host_util::spawn(call)));
     }
 }
 

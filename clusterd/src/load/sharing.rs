@@ -57,7 +57,7 @@ pub(crate) async fn run(member: Arc<Member>, histories: CpuHistories) {
         if current != saved {
             saved = current.clone();
             let (path, now_ms) = (path.clone(), member.host.clock.wall_ms());
-            let writing = tokio::task::spawn_blocking(move || write(&path, current, now_ms));
+            let writing = host_util::spawn_blocking(move || write(&path, current, now_ms));
             if let Ok(Err(error)) = writing.await {
                 tracing::debug!(%error, "cannot save the CPU histories");
             }

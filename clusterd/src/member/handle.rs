@@ -259,7 +259,8 @@ impl NodeHandle {
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.shared.tasks.locked();
-        tasks.spawn(task);
+        // Boxing compiles tokio's task code once for all callers.
+        tasks.spawn(futures::FutureExt::boxed(task));
     }
 
     pub(crate) fn abort_tasks(&self) {

@@ -166,7 +166,7 @@ impl TlsListener {
     /// Accepts connections and delivers them after their handshakes, until the receiver is dropped.
     pub fn open(&self, listener: TcpListener) -> mpsc::Receiver<io::Result<TlsConnection>> {
         let (connections, taken) = mpsc::channel(PENDING_CONNECTIONS_MAX);
-        tokio::spawn(self.clone().accept_loop(listener, connections));
+        host_util::spawn(self.clone().accept_loop(listener, connections));
         taken
     }
 
@@ -205,7 +205,7 @@ impl TlsListener {
             };
             let (tls_listener, connections, anonymous) =
                 (self.clone(), connections.clone(), anonymous.clone());
-            tokio::spawn(async move {
+            host_util::spawn(async move {
                 let result = tls_listener.handshake(stream, from, &anonymous);
                 let result = tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, result).await;
                 drop(counted);
@@ -250,7 +250,7 @@ impl TlsListener {
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
             // The stream carries the count, because a WebSocket outlives its HTTP connection.
             let stream = Breakable::of(counted, stream, Arc::default(), "");
-            tokio::spawn(async move { https.serve(stream, is_http2, from).await });
+            host_util::spawn(async move { https.serve(stream, is_http2, from).await });
             return Ok(None);
         }
         let stream = handshake.into_stream(config).await?;

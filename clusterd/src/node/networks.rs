@@ -144,7 +144,7 @@ impl Listeners {
         });
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             if let Err(error) =
                 net::serve(listener, &tls_listener, authorizer, routes, stopped).await
             {

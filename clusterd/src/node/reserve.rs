@@ -34,7 +34,7 @@ pub(super) fn release_if_needed(data_dir: &Path) {
 pub(super) async fn keep(data_dir: PathBuf) {
     loop {
         let folder = data_dir.clone();
-        let stored = tokio::task::spawn_blocking(move || {
+        let stored = host_util::spawn_blocking(move || {
             free_bytes(&folder).map_or(Ok(()), |free| adjust(&folder, free))
         })
         .await;

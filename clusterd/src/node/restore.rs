@@ -48,7 +48,7 @@ impl NodeHandle {
         }
         let (config, keeper) = (self.shared.config.clone(), &self.shared.keeper);
         let path = file.to_owned();
-        let read = tokio::task::spawn_blocking(move || backup::read(&path));
+        let read = host_util::spawn_blocking(move || backup::read(&path));
         let state = read.await.map_err(ended)??;
         let others = state.nodes.values().map(|node| node.address.clone());
         let others = others.filter(|address| *address != config.advertise);
@@ -103,7 +103,7 @@ impl NodeHandle {
             address: config.advertise.clone(),
         };
         let data_dir = config.data_dir.clone();
-        let begun = tokio::task::spawn_blocking(move || {
+        let begun = host_util::spawn_blocking(move || {
             // An earlier attempt may have left a partial log.
             put_log_aside(&data_dir).map_err(|source| NodeError::DataDir {
                 path: data_dir.clone(),

@@ -145,7 +145,7 @@ pub(super) async fn count(data_dir: PathBuf, log: Log) {
             continue;
         }
         let data_dir = data_dir.clone();
-        let counted = tokio::task::spawn_blocking(move || accept(&data_dir)).await;
+        let counted = host_util::spawn_blocking(move || accept(&data_dir)).await;
         if let Ok(Err(error)) = counted {
             tracing::warn!(%error, "cannot update the data directory's rollback marker");
         }

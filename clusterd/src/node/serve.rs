@@ -50,7 +50,7 @@ pub(super) fn serve(
         }
     };
     // This outlasts the member's tasks, because a daemon that is stopping still needs the log.
-    let networks = tokio::spawn(super::networks::keep(node.clone(), routes.clone()));
+    let networks = host_util::spawn(super::networks::keep(node.clone(), routes.clone()));
     let for_host = tonic::transport::Server::builder()
         .layer(net::AuthorizationLayer::new(authorizer))
         .add_routes(routes)
@@ -59,8 +59,8 @@ pub(super) fn serve(
             stop.clone().cancelled_owned(),
         );
     let stop = stop.clone();
-    tokio::spawn(async move {
-        let host = tokio::spawn(async move {
+    host_util::spawn(async move {
+        let host = host_util::spawn(async move {
             if let Err(error) = for_host.await {
                 tracing::error!(%error, "the local API socket has stopped serving");
             }

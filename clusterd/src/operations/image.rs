@@ -70,7 +70,7 @@ async fn read(downloaded: Arc<Downloaded>, extents: Extents) -> Result<(), Fault
     let mut next = Some(0);
     while let Some(offset) = next {
         let downloaded = downloaded.clone();
-        let part = tokio::task::spawn_blocking(move || downloaded.read(offset)).await;
+        let part = host_util::spawn_blocking(move || downloaded.read(offset)).await;
         let part = part.map_err(|_| Fault::permanent("E-IMAGE", "the file is damaged"))??;
         for (offset, data) in part.runs {
             let extent = Extent {

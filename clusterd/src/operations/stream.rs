@@ -25,7 +25,7 @@ impl Source {
         F: Future<Output = Result<(), Fault>> + Send + 'static,
     {
         let (send, extents) = mpsc::channel(READ_AHEAD);
-        let task = AbortOnDropHandle::new(tokio::spawn(produce(send)));
+        let task = AbortOnDropHandle::new(host_util::spawn(produce(send)));
         Source { extents, task }
     }
 

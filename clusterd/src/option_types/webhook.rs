@@ -92,7 +92,7 @@ impl WebhookConfig {
 
     pub(crate) async fn post(&self, body: String) -> Result<(), PostError> {
         let config = self.clone();
-        let request = tokio::task::spawn_blocking(move || config.request(body)).await;
+        let request = host_util::spawn_blocking(move || config.request(body)).await;
         match request??.send().await {
             Ok(response) if response.status().is_success() => Ok(()),
             Ok(response) => {

@@ -186,7 +186,7 @@ pub async fn fetch(
         }
     }
     let kind = request.kind;
-    let opened = tokio::task::spawn_blocking(move || Downloaded::open(stored.path(), kind)).await;
+    let opened = host_util::spawn_blocking(move || Downloaded::open(stored.path(), kind)).await;
     opened.map_err(|_| unusable("is damaged"))?
 }
 

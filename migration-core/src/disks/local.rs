@@ -20,7 +20,7 @@ const PIPE_BYTES: usize = 4 << 20;
 /// Returns a connector for [`copy_disks`](super::copy_disks) that leads to `sinks`. Dropping it ends the writing.
 pub fn local_sinks(sinks: Vec<Arc<dyn DiskSink>>) -> Arc<dyn Connector> {
     let (streams, taken) = mpsc::channel(1);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         // The sending side receives the same error, and reports it.
         if let Err(error) = take_disks(taken, sinks).await {
             tracing::debug!(%error, "the local disk copy failed");
@@ -36,7 +36,7 @@ impl Connector for LocalSinks {
     async fn connect(&self, _channel: u16) -> io::Result<BoxStream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let streams = self.0.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let (mut reader, writer) = split(Box::new(far), SendOptions::default().setup_timeout);
             let (_, opening) = reader.expect_one_of(&[Kind::Disks]).await.ok()?;
             let stream = DiskStream {

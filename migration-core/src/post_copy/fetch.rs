@@ -46,7 +46,7 @@ impl Fetching {
     pub(crate) fn spawn(
         work: impl Future<Output = Result<(), ReceiveError>> + Send + 'static,
     ) -> Fetching {
-        Fetching(tokio::spawn(work))
+        Fetching(host_util::spawn(work))
     }
 
     /// Waits until all memory has arrived.
@@ -154,13 +154,13 @@ impl Fetch {
     /// Makes accesses to the missing pages block, and starts fetching them.
     pub async fn begin(self, mut bitmaps: Vec<Vec<u64>>) -> Result<Fetching, HostError> {
         let memory = Arc::clone(&self.memory);
-        let bitmaps = tokio::task::spawn_blocking(move || {
+        let bitmaps = host_util::spawn_blocking(move || {
             memory.await_pages(&mut bitmaps)?;
             Ok::<_, HostError>(bitmaps)
         });
         let missing = Arc::new(Missing::new(self.regions.clone(), bitmaps.await??));
         self.publish(&missing, PostCopyStatus::Follows);
-        Ok(Fetching(tokio::spawn(self.run(missing))))
+        Ok(Fetching(host_util::spawn(self.run(missing))))
     }
 
     fn publish(&self, missing: &Missing, rest: PostCopyStatus) {
@@ -239,7 +239,7 @@ impl Fetch {
         }
         // End fault handling first, so that the guest no longer waits on untouched pages.
         let memory = Arc::clone(&self.memory);
-        let ended = tokio::task::spawn_blocking(move || memory.all_there()).await;
+        let ended = host_util::spawn_blocking(move || memory.all_there()).await;
         ended
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(host)?;
@@ -393,7 +393,7 @@ async fn take(
         let next = reader.next(&mut buffer).await;
         let header = next.map_err(|error| error.at_destination(channel))?;
         let (memory, here) = (Arc::clone(&memory), Arc::clone(&missing));
-        let putting = tokio::task::spawn_blocking(move || {
+        let putting = host_util::spawn_blocking(move || {
             let payload = &buffer[..header.length as usize];
             (put(channel, &header, payload, &*memory, &here), buffer)
         });

@@ -43,7 +43,7 @@ pub struct Serving(JoinHandle<()>);
 
 impl Serving {
     pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Serving {
-        Serving(tokio::spawn(work))
+        Serving(host_util::spawn(work))
     }
 
     /// Waits until the destination has all memory.
@@ -75,7 +75,7 @@ pub fn serve<S: MemorySource + ?Sized>(served: ServeContext<S>) -> Serving {
         pending: Mutex::default(),
         served,
     };
-    Serving(tokio::spawn(async move {
+    Serving(host_util::spawn(async move {
         let server = Arc::new(server);
         for generation in 0.. {
             match server.serve_connections(generation).await {
@@ -375,7 +375,7 @@ impl<S: MemorySource + ?Sized> Server<S> {
     ) -> Result<Vec<Frame>, SendError> {
         let server = Arc::clone(self);
         let what = "read guest memory";
-        let read = tokio::task::spawn_blocking(move || server.read_now(&pages)).await;
+        let read = host_util::spawn_blocking(move || server.read_now(&pages)).await;
         read.unwrap_or_else(|panic| Err(panic.into()))
             .map_err(|source| SendError::Host { what, source })
     }

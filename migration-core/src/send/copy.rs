@@ -247,7 +247,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         what: &'static str,
         work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, SendError> {
-        let done = self.supervise(tokio::task::spawn_blocking(work)).await;
+        let done = self.supervise(host_util::spawn_blocking(work)).await;
         flatten(what, done.map_err(stalled_at(what))?)
     }
 }

@@ -33,12 +33,12 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         // A cancellation or broken link must not interrupt either step, or the caller could resume the VM while it is
         // still being paused.
         let source = Arc::clone(&self.source);
-        let pause = tokio::spawn(async move { source.pause().await });
+        let pause = host_util::spawn(async move { source.pause().await });
         let stopped_ns = finished("stop the vCPUs", bound, pause).await?;
         self.status
             .send_modify(|status| status.timings.vcpus_stopped_ns = stopped_ns);
         let source = Arc::clone(&self.source);
-        let drain = tokio::spawn(async move { source.drain_disks().await });
+        let drain = host_util::spawn(async move { source.drain_disks().await });
         finished("drain the disks", bound, drain).await
     }
 

@@ -85,7 +85,7 @@ impl<S: MigrationSource + ?Sized> Driver<S> {
         self.promise_quiet()?;
         self.send_quiet().await?;
         let source = Arc::clone(&self.source);
-        let saving = tokio::spawn(async move { source.save_device_state().await });
+        let saving = host_util::spawn(async move { source.save_device_state().await });
         let number = self.rounds.len() as u32 + 1;
         let round_began = Instant::now();
         let mut round = if uses_post_copy {

@@ -335,7 +335,7 @@ impl<S: MachineSource + ?Sized> Driver<S> {
         transfer.hypervisor.send_rest();
         self.send_quiet().await?;
         let source = Arc::clone(&self.source);
-        let saving = tokio::spawn(async move { source.save_device_state().await });
+        let saving = host_util::spawn(async move { source.save_device_state().await });
         let (began, read_before) = (Instant::now(), transfer.outbox.read_bytes());
         let mut round = self.begin_round(self.rounds.len() as u32 + 1, &[]);
         let end = if follows {

@@ -54,7 +54,7 @@ impl StreamSource for OwnStreamSource {
             }
             None
         };
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             tokio::select! {
                 _ = forward => {}
                 () = closed.closed() => {}

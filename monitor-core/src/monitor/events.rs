@@ -89,14 +89,14 @@ impl EventChannels {
         for disk in monitor.machine.current_disks() {
             monitor.watch_disk(&disk);
         }
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             while guest.recv().await.is_some() {
                 if happened.send(MonitorEvent::Guest).await.is_err() {
                     return;
                 }
             }
         });
-        tokio::spawn(handle_events(Arc::downgrade(monitor), events));
+        host_util::spawn(handle_events(Arc::downgrade(monitor), events));
     }
 }
 
@@ -104,7 +104,7 @@ impl Monitor {
     /// Turns a disk's state changes into events, until the disk is closed.
     pub(super) fn watch_disk(&self, disk: &Arc<WatchedDisk>) {
         let (mut watch, disk, events) = (disk.watch(), Arc::downgrade(disk), self.events.clone());
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             while watch.changed().await.is_ok() {
                 if events.send(MonitorEvent::Disk(disk.clone())).await.is_err() {
                     return;

@@ -91,7 +91,7 @@ impl Monitor {
     /// the links down.
     pub(super) fn announce(&self) {
         let machine = self.machine.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             for pause in ANNOUNCED_AFTER {
                 tokio::time::sleep(pause).await;
                 if !machine.gate().is_open() || machine.gate().stands_still() {

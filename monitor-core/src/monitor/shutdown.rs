@@ -79,7 +79,7 @@ impl Monitor {
         }
         match self.set_shutdown_timeout(timeout_s) {
             Shutdown::NotAsked => {
-                tokio::spawn(async move {
+                host_util::spawn(async move {
                     self.wait_for_guest().await;
                     if let Err(error) = self.power_off(false).await {
                         tracing::warn!(%error, "the VM has not stopped yet");

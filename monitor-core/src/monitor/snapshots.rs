@@ -125,7 +125,7 @@ impl Monitor {
                 }
                 (None, Some(snapshot)) => {
                     state.saving = Some(snapshot.id);
-                    tokio::spawn(self.clone().keep_with_memory(
+                    host_util::spawn(self.clone().keep_with_memory(
                         call,
                         entry,
                         wanted.to_vec(),

@@ -9,6 +9,7 @@
 //! | [`core_dump`] | Disables core dumps |
 //! | [`failpoint`] | Fault injection for tests |
 //! | [`guests`] | Detects KVM and user mode |
+//! | `task` | [`spawn`] and [`spawn_blocking`], which generate less code than tokio's |
 //! | [`testing`] | Waits in tests, and skips them |
 
 #![forbid(unsafe_code)]
@@ -20,4 +21,7 @@ pub mod error_chain;
 pub mod failpoint;
 pub mod guests;
 pub mod lock;
+mod task;
 pub mod testing;
+
+pub use task::{spawn, spawn_blocking};

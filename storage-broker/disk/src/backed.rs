@@ -133,7 +133,7 @@ impl BackedDisk {
         });
         for mut changes in watches {
             let inner = Arc::downgrade(&inner);
-            tokio::spawn(async move {
+            host_util::spawn(async move {
                 while changes.changed().await.is_ok() {
                     match inner.upgrade() {
                         Some(inner) => inner.publish(),
@@ -191,7 +191,9 @@ impl BackedDisk {
 async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, DiskError>> + Send + 'static,
 ) -> Result<T, DiskError> {
-    tokio::spawn(work).await.unwrap_or(Err(DiskError::Closed))
+    host_util::spawn(work)
+        .await
+        .unwrap_or(Err(DiskError::Closed))
 }
 
 impl Inner {

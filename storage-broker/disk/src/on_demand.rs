@@ -47,7 +47,7 @@ impl<D: Clone + PartialEq, T: Send + Sync + 'static> OnDemand<D, T> {
             })
         };
         let connected = Shared::clone(&*attempt);
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             tokio::time::sleep(LINGER).await;
             drop(attempt);
         });

@@ -83,9 +83,10 @@ impl Entry {
 }
 
 pub(crate) fn is_zeroes(bytes: &[u8]) -> bool {
-    // Fixed-size chunks let the compiler vectorize the comparison.
-    let (first, words) = bytes.split_at(bytes.len() % 16);
-    first.iter().all(|byte| *byte == 0) && words.chunks_exact(16).all(|word| word == [0; 16])
+    // Comparing slices calls memcmp, which is also fast in an unoptimized build.
+    static ZEROES: [u8; 4096] = [0; 4096];
+    let mut pieces = bytes.chunks(ZEROES.len());
+    pieces.all(|piece| *piece == ZEROES[..piece.len()])
 }
 
 /// Decodes a part of a table.

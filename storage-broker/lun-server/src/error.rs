@@ -72,6 +72,6 @@ impl From<ServerError> for Failure {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let worked = tokio::task::spawn_blocking(work).await;
+    let worked = host_util::spawn_blocking(work).await;
     worked.unwrap_or_else(|error| Err(io::Error::other(error).into()))
 }

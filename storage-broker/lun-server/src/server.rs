@@ -94,7 +94,7 @@ impl LunServer {
             joining: Default::default(),
             stop: stop.clone(),
         });
-        tokio::spawn(shared.clone().keep());
+        host_util::spawn(shared.clone().keep());
         LunServer {
             shared,
             _stop: stop.drop_guard(),

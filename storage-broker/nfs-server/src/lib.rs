@@ -215,7 +215,7 @@ async fn start_bounded(config: Config, connections_max: usize) -> Result<Server,
     };
     let listener = bind(listen).map_err(at_address)?;
     let addr = listener.local_addr().map_err(at_address)?;
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = host_util::spawn_blocking(move || {
         let tls = ServerTls::load(&tls, addr.ip())?;
         Ok::<_, StartError>((export::Export::open(&root, read_only)?, tls))
     });

@@ -147,7 +147,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
     // An error means that the work panicked or the runtime is shutting down.
-    tokio::task::spawn_blocking(work)
+    host_util::spawn_blocking(work)
         .await
         .unwrap_or(Err(Refusal::SystemError))
 }

@@ -230,7 +230,7 @@ impl Connection {
 pub(crate) async fn uninterrupted<T: Send + 'static>(
     steps: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    joined(tokio::spawn(steps)).await
+    joined(host_util::spawn(steps)).await
 }
 
 async fn joined<T>(task: tokio::task::JoinHandle<T>) -> T {

@@ -191,7 +191,7 @@ impl File for Disk {
             }),
         ) = (unlocked, self.writer.take())
         {
-            let deletion = tokio::spawn(async move {
+            let deletion = host_util::spawn(async move {
                 // Our own watch would prevent the deletion.
                 image.close().await;
                 let _ = removal::delete(&connection, hidden).await;

@@ -100,7 +100,7 @@ async fn remove_id_object(connection: &Connection, name: &str, id: &str) -> Resu
 /// Starts to delete a hidden image. One that is still watched, or that fails, is left for `tidy`.
 pub(crate) fn delete(connection: &Arc<Connection>, hidden: String) -> JoinHandle<()> {
     let connection = connection.clone();
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let pool = &connection.pool;
         if !pool.deleting.locked().insert(hidden.clone()) {
             return;

@@ -66,7 +66,7 @@ impl Link {
             has_completed: AtomicBool::new(false),
             ended_because: OnceLock::new(),
         });
-        tokio::spawn(watch(Arc::downgrade(&link)));
+        host_util::spawn(watch(Arc::downgrade(&link)));
         link
     }
 
@@ -183,7 +183,7 @@ async fn watch(link: Weak<Link>) {
             && !is_probing
             && link.is_signed_in.load(Relaxed)
         {
-            probe = Some(tokio::spawn(link.probe()));
+            probe = Some(host_util::spawn(link.probe()));
         }
     }
 }
@@ -209,7 +209,10 @@ pub(crate) fn decode<T: Unpack>(reply: &Frame) -> Result<T> {
 pub(crate) async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
-    match tokio::spawn(work).await.map_err(|it| it.try_into_panic()) {
+    match host_util::spawn(work)
+        .await
+        .map_err(|it| it.try_into_panic())
+    {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => Err(StoreError::Lost("the program is stopping".into())),

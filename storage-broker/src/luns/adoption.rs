@@ -21,7 +21,7 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(80);
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
 ) -> Result<T, ServerError> {
-    let worked = tokio::task::spawn_blocking(work).await;
+    let worked = host_util::spawn_blocking(work).await;
     worked.unwrap_or_else(|error| Err(ServerError::Io(error.into())))
 }
 

@@ -115,7 +115,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
             // Any other request runs to its end, because a claim must wait for the storage's answer to it.
             match is_read {
                 true => drop(reads.spawn(answered)),
-                false => drop(tokio::spawn(answered)),
+                false => drop(host_util::spawn(answered)),
             }
             while reads.try_join_next().is_some() {}
         }

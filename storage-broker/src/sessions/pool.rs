@@ -133,7 +133,7 @@ impl Pool {
                 let pool = self.clone();
                 let attempt = async move { pool.sign_in(false).await }.boxed().shared();
                 let (entry, used) = (attempt.clone(), Instant::now());
-                tokio::spawn(attempt.clone());
+                host_util::spawn(attempt.clone());
                 self.keep(
                     &mut state,
                     purpose,
@@ -169,7 +169,7 @@ impl Pool {
         let is_new = state.sessions.insert(purpose, entry).is_none();
         if is_new && matches!(purpose, Purpose::Vm(_)) {
             let pool = Arc::downgrade(self);
-            tokio::spawn(async move {
+            host_util::spawn(async move {
                 tokio::time::sleep(LINGER).await;
                 while pool.upgrade().is_some_and(|it| it.keeps(purpose)) {
                     tokio::time::sleep(LINGER).await;

@@ -362,7 +362,7 @@ impl Drop for Writer {
     fn drop(&mut self) {
         let slot = self.slot.clone();
         if slot.writers.fetch_sub(1, Ordering::SeqCst) == 1 {
-            tokio::spawn(async move {
+            host_util::spawn(async move {
                 let mut state = slot.state.write().await;
                 if slot.writers.load(Ordering::SeqCst) == 0 {
                     let _ = slot.unlock(&mut state).await;

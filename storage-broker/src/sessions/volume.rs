@@ -110,7 +110,7 @@ impl SessionServer {
         let mut lines = session.describe().await.map_err(refused)?;
         let takeovers = swaps.div_ceil(SWAPS_PER_TAKEOVER).max(1);
         // In a separate task, the test removes its scratch disk even if the caller disconnects.
-        let test = tokio::spawn(async move { certify::run(&pool, takeovers).await });
+        let test = host_util::spawn(async move { certify::run(&pool, takeovers).await });
         let checks = test.await.map_err(|it| Status::internal(it.to_string()))?;
         let checks = checks.map_err(|error| {
             Status::unavailable(format!("the fence test could not finish: {error}"))

@@ -89,7 +89,7 @@ impl WriteQueue {
             false
         });
         let state = self.state.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let written = write.await;
             state.send_modify(|state| {
                 state.pending.remove(&number);

@@ -120,12 +120,12 @@ async fn build(
         links.add(Link::new(nic, format!("net{number}"), tap)?);
     }
     let console = Arc::<Console>::default();
-    tokio::spawn(consoles::console(
+    host_util::spawn(consoles::console(
         on_runtime(qemu.serial)?,
         console.clone(),
         requests.watch(),
     ));
-    tokio::spawn(save_behind(nvram.clone(), requests.clone()));
+    host_util::spawn(save_behind(nvram.clone(), requests.clone()));
 
     let stderr = StderrLog::of("qemu", qemu.waiting.let_go()?)?;
     let guest = blocking(move || {
@@ -290,7 +290,7 @@ impl Parts<'_> {
             requests: self.requests.clone(),
         };
         let reporter = self.reporter.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             if let Err(error) = tpm.forward().await {
                 let said = blocking(move || Ok(stderr.last_lines()))
                     .await

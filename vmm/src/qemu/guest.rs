@@ -554,7 +554,7 @@ impl Guest for QemuGuest {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, HostError> + Send + 'static,
 ) -> Result<T, HostError> {
-    tokio::task::spawn_blocking(work).await?
+    host_util::spawn_blocking(work).await?
 }
 
 #[cfg(test)]

@@ -61,8 +61,8 @@ impl GuestServices {
             wanted_frozen: AtomicBool::new(false),
             freezer: Default::default(),
         });
-        tokio::spawn(services.clone().poll_forever());
-        tokio::spawn(services.clone().watch_agent());
+        host_util::spawn(services.clone().poll_forever());
+        host_util::spawn(services.clone().watch_agent());
         services
     }
 

@@ -90,7 +90,7 @@ impl Devices {
             models,
             open,
         });
-        tokio::spawn(devices.clone().watch());
+        host_util::spawn(devices.clone().watch());
         Some(devices)
     }
 

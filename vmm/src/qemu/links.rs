@@ -172,7 +172,7 @@ impl QemuGuest {
         if !moved.is_empty() {
             let guest = self.clone();
             // In its own task, so that a cancelled call leaves no link down.
-            let reconnected = tokio::spawn(async move {
+            let reconnected = host_util::spawn(async move {
                 tokio::time::sleep(RECONNECT_DELAY).await;
                 let states: Vec<Value> = (guest.links().connected())
                     .filter(|link| moved.contains(&link.netdev))

@@ -135,7 +135,7 @@ impl StreamSource for OutgoingStream {
         throttle_max_percent: u8,
     ) -> Result<Outflow, HostError> {
         // In its own task, so that an attempt that is dropped meanwhile leaves no stream without a reader.
-        tokio::spawn(self.clone().start(layout, throttle_max_percent)).await?
+        host_util::spawn(self.clone().start(layout, throttle_max_percent)).await?
     }
 
     async fn allow_throttling(&self, max_percent: u8) -> Result<(), HostError> {
@@ -221,7 +221,7 @@ impl OutgoingStream {
         let stream = self.clone();
         blocking(move || stream.start_qemu(layout, throttle_max_percent, far)).await?;
         let ((report, events), (open, closed)) = (mpsc::channel(EVENTS_MAX), mpsc::channel(1));
-        tokio::spawn(self.clone().supervise(report, closed));
+        host_util::spawn(self.clone().supervise(report, closed));
         let mut lanes = Vec::from_iter(near.map(|socket| self.lane(socket, layout, &open)));
         if let Some(multifd) = multifd {
             // QEMU connects its main channel first.
@@ -308,7 +308,7 @@ impl OutgoingStream {
     /// Reports on QEMU's migration while the engine listens, and sees it to its end in any case.
     async fn supervise(self, events: Events, mut lanes_closed: mpsc::Receiver<Infallible>) {
         let (is_near_end, flushes) = watch::channel(false);
-        tokio::spawn(flush_ahead(self.disks.clone(), flushes));
+        host_util::spawn(flush_ahead(self.disks.clone(), flushes));
         tokio::select! {
             () = self.report(&events, is_near_end) => {}
             () = events.closed() => {}

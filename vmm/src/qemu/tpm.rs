@@ -131,7 +131,7 @@ impl Tpm {
             return;
         }
         let (requests, nvram) = (self.requests.clone(), self.nvram.clone());
-        let saving = tokio::spawn(async move {
+        let saving = host_util::spawn(async move {
             let _admitted = requests.admitted().await;
             nvram.save().await
         });

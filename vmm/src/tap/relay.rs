@@ -79,7 +79,7 @@ impl Relay {
         };
         let (mut qemu, mut switch) = (register(&self.sockets[0])?, register(&self.sockets[1])?);
         let link = self.link.clone();
-        self.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        self.task = Some(AbortOnDropHandle::new(host_util::spawn(async move {
             let ((from_qemu, to_qemu), (from_switch, to_switch)) = (qemu.split(), switch.split());
             let sent = link.forward(from_qemu, to_switch, &link.sent);
             let received = link.forward(from_switch, to_qemu, &link.received);

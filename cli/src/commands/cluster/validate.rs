@@ -153,7 +153,7 @@ impl<'c> Plan<'c> {
             Some(path) => LocalImage::open(&path),
             None => LocalImage::open(guest::disk_file()?.path()),
         };
-        let local = tokio::task::spawn_blocking(open)
+        let local = host_util::spawn_blocking(open)
             .await
             .map_err(CliError::local)??;
         local.warnings(true).into_iter().for_each(client::warn);

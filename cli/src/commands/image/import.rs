@@ -149,7 +149,7 @@ impl Source {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, CliError> {
-    tokio::task::spawn_blocking(work)
+    host_util::spawn_blocking(work)
         .await
         .map_err(CliError::local)
 }

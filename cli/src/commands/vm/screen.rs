@@ -56,7 +56,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
         }
         viewer.set_nodelay(true)?;
         let carried = forward(api.clone(), (name.to_owned(), TunnelTarget::Screen), viewer);
-        tokio::spawn(async {
+        host_util::spawn(async {
             carried
                 .await
                 .inspect_err(|error| eprintln!("a VNC viewer was disconnected: {error}"))
@@ -110,7 +110,7 @@ pub(super) async fn screenshot(
 
 async fn picture(api: Api, name: &str) -> Result<Framebuffer, CliError> {
     let (mut near, far) = tokio::io::duplex(1 << 20);
-    let carried = tokio::spawn(forward(api, (name.to_owned(), TunnelTarget::Screen), far));
+    let carried = host_util::spawn(forward(api, (name.to_owned(), TunnelTarget::Screen), far));
     let seen = tokio::time::timeout(CAPTURE_TIMEOUT, Framebuffer::capture(&mut near)).await;
     let seen = seen.map_err(|_| {
         CliError::timed_out(format!(

@@ -284,7 +284,7 @@ fn the_list_of_commands_is_complete() {
             })
             .collect();
     // The error for an unknown variant lists all known variants.
-    let error = serde_json::from_str::<Command>(r#"{"no-such-command":{}}"#)
+    let error = crate::json::decode::<Command>(br#"{"no-such-command":{}}"#)
         .expect_err("no such command")
         .to_string();
     let known: BTreeSet<&str> = error.split('`').skip(3).step_by(2).collect();

@@ -28,7 +28,9 @@ fn state(cause: OwnershipCause) -> ClusterState {
                       "settle": false, "activated": false},
         "disks": [], "crashes": [], "held": null, "moved_at_ms": 0, "home": null,
     });
-    state.vms.insert(VM, serde_json::from_value(vm).unwrap());
+    state
+        .vms
+        .insert(VM, crate::json::decode_value(&vm).unwrap());
     state
 }
 

@@ -408,7 +408,7 @@ fn a_volumes_certificate_authority_is_recorded_and_bounded() {
     // Records of earlier releases lack the field.
     let mut old = serde_json::to_value(volume).unwrap();
     old.as_object_mut().unwrap().remove("tls_ca");
-    let read: crate::replicated::state::Volume = serde_json::from_value(old).unwrap();
+    let read: crate::replicated::state::Volume = crate::json::decode_value(&old).unwrap();
     assert_eq!(read.tls_ca, None);
 }
 

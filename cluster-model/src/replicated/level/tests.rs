@@ -52,7 +52,7 @@ fn frozen_levels_round_trip_unchanged() {
     for (level, text) in (FIRST..).zip(GOLDEN) {
         let golden: Value = serde_json::from_str(text).unwrap();
         for command in golden["commands"].as_array().unwrap() {
-            let read: Command = serde_json::from_value(command.clone())
+            let read: Command = crate::json::decode_value(command)
                 .unwrap_or_else(|error| panic!("level {level}, {command}: {error}"));
             assert!(read.level() <= level, "{command}");
             // The output must match that of a node at this level.
@@ -62,7 +62,7 @@ fn frozen_levels_round_trip_unchanged() {
                 "level {level}"
             );
         }
-        let state: ClusterState = serde_json::from_value(golden["state"].clone()).unwrap();
+        let state: ClusterState = crate::json::decode_value(&golden["state"]).unwrap();
         assert_eq!(
             serde_json::to_value(&state).unwrap(),
             golden["state"],
@@ -70,7 +70,7 @@ fn frozen_levels_round_trip_unchanged() {
         );
         let known = names(&golden["commands"]);
         for command in written()["commands"].as_array().unwrap() {
-            let read: Command = serde_json::from_value(command.clone()).unwrap();
+            let read: Command = crate::json::decode_value(command).unwrap();
             let new = names(&json!([command])).is_subset(&known);
             assert!(
                 new || read.level() > level,

@@ -212,7 +212,7 @@ mod tests {
         world.create("c", 64);
         world.lose(nodes[1]);
         let text = serde_json::to_string(&world.state.vms).unwrap();
-        let read: Vms = serde_json::from_str(&text).unwrap();
+        let read: Vms = crate::json::decode(text.as_bytes()).unwrap();
         for vms in [&world.state.vms, &read] {
             for node in &nodes {
                 let through_all = vms.values().filter(|vm| vm.ownership.owner == Some(*node));

@@ -305,10 +305,10 @@ fn a_record_of_an_earlier_version_has_no_fail_backs() {
     let world = World::new(1, 64);
     let json = serde_json::to_value(&world.state).expect("it is written");
     assert!(json.get("failbacks").is_none());
-    let read: ClusterState = serde_json::from_value(json).expect("it is read");
+    let read: ClusterState = crate::json::decode_value(&json).expect("it is read");
     assert_eq!(read, world.state);
     let old: Command =
-        serde_json::from_str(r#"{"uncordon":{"node":1}}"#).expect("an old entry is read");
+        crate::json::decode(br#"{"uncordon":{"node":1}}"#).expect("an old entry is read");
     let failback = false;
     assert_eq!(
         old,

@@ -163,7 +163,7 @@ fn a_description_plans_like_the_cluster_it_describes() {
     world.label(N1, FAULT_DOMAIN, "a");
     let description = Description::of(&world.state, &Observed::default());
     let read: Description =
-        serde_json::from_str(&serde_json::to_string(&description).unwrap()).unwrap();
+        crate::json::decode(&crate::json::encode(&description).unwrap()).unwrap();
     let (state, observed) = read.to_cluster().unwrap();
     assert_eq!(Description::of(&state, &observed), description);
     assert_eq!(tolerates_one_loss(&state), tolerates_one_loss(&world.state));

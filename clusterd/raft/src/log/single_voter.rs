@@ -134,7 +134,7 @@ fn put(dir: &Path, entry: &Entry) -> Result<Change, StoreError> {
 }
 
 fn command(dir: &Path, log_id: LogId, envelope: &Envelope) -> Result<Change, StoreError> {
-    let json = serde_json::to_vec(envelope)
+    let json = cluster_model::json::encode(envelope)
         .map_err(|error| damaged(dir)(codec::DecodeError::new("command", error.to_string())))?;
     put(
         dir,

@@ -125,7 +125,7 @@ impl LogThread {
         let _ = self.jobs.send(Job::Close).await;
         let thread = self.thread.locked().take();
         if let Some(thread) = thread
-            && tokio::task::spawn_blocking(move || thread.join().is_err())
+            && host_util::spawn_blocking(move || thread.join().is_err())
                 .await
                 .unwrap_or(true)
         {

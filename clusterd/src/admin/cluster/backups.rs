@@ -53,7 +53,7 @@ fn summary(state: &ClusterState) -> BackupVerifyReply {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = host_util::spawn_blocking(work).await;
     done.map_err(|error| Status::internal(error.to_string()))?
         .map_err(refused)
 }

@@ -108,7 +108,7 @@ impl AdminService {
         let mut seen = (request.after_index, request.after_sequence);
         let mut everything = request.after_index == 0;
         let (principal, backend) = (principal.clone(), self.backend.clone());
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             loop {
                 let state = states.borrow_and_update().clone();
                 // Checked per batch here, because `while_authorized` would wake for every log entry.

@@ -120,7 +120,7 @@ impl OperationsService {
             .while_authorized(principal, None, Box::pin(input));
         let source = Source::spawn(move |extents| receive(input, extents));
         // A task of its own, so that a disconnect does not abandon writes in flight.
-        let filled = tokio::spawn(async move {
+        let filled = host_util::spawn(async move {
             let _upload = upload;
             let filled = attempt.with_progress(fill(&attempt, disk, source)).await;
             if let Err(Fault::Permanent(failure)) = &filled {

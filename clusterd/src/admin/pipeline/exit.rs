@@ -110,7 +110,8 @@ impl Exit {
             return Ok(reply);
         }
         match self.redact_reply(&reply.encode_to_vec())? {
-            Some(redacted) => T::decode(&redacted[..]).map_err(internal),
+            // `proto` has compiled the decoders for `Bytes`.
+            Some(redacted) => T::decode(prost::bytes::Bytes::from(redacted)).map_err(internal),
             None => Ok(reply),
         }
     }

@@ -1,4 +1,4 @@
-//! The stages before a handler. Each consumes the previous one, and only the last releases the caller and the request.
+//! The stages before a handler. Each consumes the previous one, and only the last releases the caller.
 
 use cluster_model::Call;
 use cluster_model::access::{Activity, Sha256};
@@ -25,12 +25,11 @@ pub(super) struct Authenticated(Progress);
 pub(super) struct Permitted(Progress);
 
 /// A request that is within its limits.
-pub(super) struct Validated<R>(Progress, R);
+pub(super) struct Validated<'r>(Progress, Target<'r>);
 
 /// A request whose target is within the caller's scope, and that a handler may serve.
-pub(in crate::admin) struct Admitted<R> {
+pub(in crate::admin) struct Admitted {
     pub(in crate::admin) principal: Principal,
-    pub(in crate::admin) request: R,
     pub(in crate::admin) exit: Exit,
 }
 
@@ -67,27 +66,29 @@ impl Authenticated {
 }
 
 impl Permitted {
-    pub(super) fn validate<R: Targeted>(self, request: R) -> Result<Validated<R>, Status> {
+    pub(super) fn validate(self, request: &dyn Targeted) -> Result<Validated<'_>, Status> {
         let Permitted(mut progress) = self;
-        let checked = progress.validate(&request.encode_to_vec(), request.target());
+        let checked = progress.validate(&request.encoded(), request.target());
         checked.map_err(|error| progress.exit.error(error))?;
-        Ok(Validated(progress, request))
+        Ok(Validated(progress, request.target()))
     }
 }
 
-impl<R: Targeted> Validated<R> {
-    pub(super) async fn check_scope(self) -> Result<Admitted<R>, Status> {
-        let Validated(mut progress, request) = self;
-        progress.check_scope(request.target()).await?;
+impl Validated<'_> {
+    pub(super) async fn check_scope(self) -> Result<Admitted, Status> {
+        let Validated(Progress { head, mut exit }, target) = self;
+        // A read must see the tags that a quorum has confirmed.
+        let confirmed = exit.service.unconfirmed(exit.call, &exit.principal, &head);
+        exit.unconfirmed_since_ms = confirmed.await?;
+        let checked = scope::check(&exit.principal, exit.call, &exit.service.state(), target);
+        exit.vm = checked.map_err(|refusal| exit.refusal(refusal))?;
         Ok(Admitted {
-            principal: progress.exit.principal.clone(),
-            request,
-            exit: progress.exit,
+            principal: exit.principal.clone(),
+            exit,
         })
     }
 }
 
-// These functions are not generic, so that they are compiled once and not for every call.
 impl Progress {
     fn validate(&mut self, request: &[u8], target: Target<'_>) -> Result<(), Status> {
         let exit = &mut self.exit;
@@ -112,20 +113,6 @@ impl Progress {
             }
             _ => Ok(()),
         }
-    }
-
-    fn check_scope<'s>(&'s mut self, target: Target<'s>) -> BoxFuture<'s, Result<(), Status>> {
-        Box::pin(async move {
-            let exit = &mut self.exit;
-            // A read must see the tags that a quorum has confirmed.
-            let confirmed = exit
-                .service
-                .unconfirmed(exit.call, &exit.principal, &self.head);
-            exit.unconfirmed_since_ms = confirmed.await?;
-            let checked = scope::check(&exit.principal, exit.call, &exit.service.state(), target);
-            exit.vm = checked.map_err(|refusal| exit.refusal(refusal))?;
-            Ok(())
-        })
     }
 }
 

@@ -65,8 +65,9 @@ impl Target<'_> {
 }
 
 /// A request of the API.
-pub(in crate::admin) trait Targeted: Message + 'static {
+pub(in crate::admin) trait Targeted: Send + Sync + 'static {
     fn target(&self) -> Target<'_>;
+    fn encoded(&self) -> Vec<u8>;
 }
 
 macro_rules! targets {
@@ -75,6 +76,10 @@ macro_rules! targets {
             fn target(&self) -> Target<'_> {
                 let $it = self;
                 $target
+            }
+
+            fn encoded(&self) -> Vec<u8> {
+                self.encode_to_vec()
             }
         }
     )+)*};

@@ -45,7 +45,7 @@ impl AdminService {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let lost = self.access_lost(principal, vm);
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             tokio::select! {
                 biased;
                 _ = lost => {}
@@ -68,7 +68,7 @@ impl AdminService {
         let (sender, receiver) = mpsc::channel(1);
         let (refuse, refused) = oneshot::channel();
         // A task of its own drops the source even if the client has stopped reading.
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let forward = async {
                 while let Some(answer) = answers.next().await
                     && sender.send(answer).await.is_ok()

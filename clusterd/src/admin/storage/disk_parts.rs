@@ -30,7 +30,7 @@ pub(in crate::admin) async fn disk_parts(
     let (send, parts) = mpsc::channel(PARTS_MAX);
     if reader == me {
         let node = node.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             if let Err(status) = read(&node, wanted, &send).await {
                 let _ = send.send(Err(status)).await;
             }
@@ -47,7 +47,7 @@ pub(in crate::admin) async fn disk_parts(
     let answers = AdminClient::new(channel).vm_backup(handed).await;
     let failed = |status: Status| BackendError::Failed(status.message().to_owned());
     let mut answers = answers.map_err(failed)?.into_inner();
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         loop {
             let part = match answers.message().await {
                 // The reader has failed or no longer has the VM. The client will retry.

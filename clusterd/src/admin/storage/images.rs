@@ -134,7 +134,7 @@ impl AdminService {
         }
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
         let (service, principal) = (self.clone(), principal.clone());
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let put = service.import_image(&principal, begins, input, &progress);
             let put = tokio::select! {
                 put = put => put,
@@ -307,7 +307,7 @@ impl AdminService {
         }
         let broker = self.backend.broker()?;
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             // The checksum does not cover zeroes at the end.
             let stored_bytes = AtomicU64::new(0);
             let read = broker.sum_image(&state, (&image, me), |bytes| {

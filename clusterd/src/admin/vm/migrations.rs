@@ -65,7 +65,7 @@ impl AdminService {
         let id = migration_named(principal, &*self.cluster_state()?, &request.migration)?.id;
         let (sender, receiver) = mpsc::channel(QUEUE);
         let service = self.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let mut states = service.backend.state();
             let mut last = None;
             let mut ended_since: Option<tokio::time::Instant> = None;

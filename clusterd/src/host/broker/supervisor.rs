@@ -77,7 +77,7 @@ impl Broker {
             return daemon.writers == 0;
         }
         let socket = self.socket.clone();
-        let exited = tokio::task::spawn_blocking(move || !runs_on(&socket));
+        let exited = host_util::spawn_blocking(move || !runs_on(&socket));
         exited.await.unwrap_or(false)
     }
 

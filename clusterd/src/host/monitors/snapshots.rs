@@ -127,7 +127,7 @@ impl Monitor {
             file.to_owned(),
             socket(&self.folder).with_extension("files"),
         );
-        let handed = tokio::task::spawn_blocking(move || {
+        let handed = host_util::spawn_blocking(move || {
             let opened = LocalDisk::open_file(&spec).map_err(std::io::Error::other)?;
             let opened =
                 opened.ok_or_else(|| std::io::Error::other("the file is not on a local volume"))?;

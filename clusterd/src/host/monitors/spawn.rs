@@ -247,7 +247,7 @@ impl Monitors {
         if groups.remove(&name) {
             return;
         }
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             for _ in 0..GROUP_TRIES {
                 tokio::time::sleep(GROUP_PAUSE).await;
                 if groups.remove(&name) {

@@ -30,7 +30,7 @@ pub(super) async fn watch(node: NodeHandle, found: watch::Sender<Option<HostAddr
         if let Some((me, state)) = node.member().map(|it| (it.me.node, it.state())) {
             let config = node.shared.config.clone();
             let search = move || (finder.find(&config, &state, me), finder);
-            let Ok((addresses, returned)) = tokio::task::spawn_blocking(search).await else {
+            let Ok((addresses, returned)) = host_util::spawn_blocking(search).await else {
                 return;
             };
             finder = returned;

@@ -238,7 +238,7 @@ async fn send_stored(
 async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    tokio::task::spawn_blocking(read)
+    host_util::spawn_blocking(read)
         .await
         .map_err(|_| refused("is damaged"))
 }

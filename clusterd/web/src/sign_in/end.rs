@@ -84,20 +84,22 @@ async fn close(
         return None;
     }
     let (shared, stop) = (shared.clone(), shared.stop.clone());
-    Some(tokio::spawn(stop.run_until_cancelled_owned(async move {
-        let change = change(&view.user);
-        while shared.backend.wall_ms() < view.expires_at_ms {
-            let (path, change) = ("/baton.admin.v1.Accounts/SignOut", change.clone());
-            match holder.unary::<Done>(path, SignOutRequest { change }).await {
-                Err(error) if error.status.as_u16() != 401 => {
-                    tracing::debug!(%error, "cannot end a session in the cluster yet");
-                    tokio::time::sleep(RETRY_PAUSE).await;
+    Some(host_util::spawn(stop.run_until_cancelled_owned(
+        async move {
+            let change = change(&view.user);
+            while shared.backend.wall_ms() < view.expires_at_ms {
+                let (path, change) = ("/baton.admin.v1.Accounts/SignOut", change.clone());
+                match holder.unary::<Done>(path, SignOutRequest { change }).await {
+                    Err(error) if error.status.as_u16() != 401 => {
+                        tracing::debug!(%error, "cannot end a session in the cluster yet");
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
+                    _ => break,
                 }
-                _ => break,
             }
-        }
-        shared.signed_out.remove(&authorization);
-    })))
+            shared.signed_out.remove(&authorization);
+        },
+    )))
 }
 
 /// Revokes the tokens that were created for ended sessions of this node. Only a session knew its token's secret, so a
@@ -109,7 +111,7 @@ fn revoke(shared: &Shared, from: SocketAddr, ended: Vec<Record>) {
     });
     let requests: Vec<_> = requests.collect();
     let node = client(shared, Origin::SignIn(from), None);
-    tokio::spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+    host_util::spawn(shared.stop.clone().run_until_cancelled_owned(async move {
         for request in requests {
             if let Err(error) = node
                 .unary::<Done>("/baton.admin.v1.Admin/TokenRevoke", request)

@@ -75,7 +75,7 @@ impl Monitor {
             });
         }
         self.notify();
-        tokio::spawn(relay(
+        host_util::spawn(relay(
             Arc::downgrade(self),
             watch_status,
             CancellationToken::new(),
@@ -139,7 +139,7 @@ impl Monitor {
         let sinks = copies.into_iter().map(sink).collect();
         let (streams, taken) = mpsc::channel(1);
         let monitor = self.clone();
-        let disk_receiver = tokio::spawn(async move {
+        let disk_receiver = host_util::spawn(async move {
             if let Err(error) = take_disks(taken, sinks).await {
                 monitor.fail(&format!("could not receive the VM's disks: {error}"));
             }

@@ -109,13 +109,13 @@ impl Monitor {
             Job::Disks(_) => tracing::info!(%migration, "moving the disks in place"),
         }
         let monitor = self.clone();
-        tokio::spawn(relay(
+        host_util::spawn(relay(
             Arc::downgrade(self),
             watch_status.clone(),
             over.clone(),
         ));
-        tokio::spawn(relay(Arc::downgrade(self), disks, over.clone()));
-        tokio::spawn(final_sent(watch_status, over.clone()));
+        host_util::spawn(relay(Arc::downgrade(self), disks, over.clone()));
+        host_util::spawn(final_sent(watch_status, over.clone()));
         let sending = async move {
             // Trimming the change trackers now keeps that work out of the downtime.
             let _exact: Vec<_> = (monitor.machine.current_disks().iter())
@@ -143,7 +143,7 @@ impl Monitor {
             over.cancel();
             monitor.notify();
         };
-        tokio::spawn(sending.instrument(span));
+        host_util::spawn(sending.instrument(span));
         Ok(())
     }
 

@@ -210,7 +210,7 @@ impl StorageCopy {
             status,
             finish.clone(),
         );
-        let copying = tokio::spawn(async move {
+        let copying = host_util::spawn(async move {
             let ended = copy.await;
             if let Err(error) = &ended {
                 tracing::warn!(error = error.to_string(), "the disk copy failed");

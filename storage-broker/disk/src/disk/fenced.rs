@@ -80,7 +80,7 @@ impl FencedDisk {
             status_sender,
             shared.clone(),
         );
-        tokio::spawn(engine.run(request_queue, rekey_queue));
+        host_util::spawn(engine.run(request_queue, rekey_queue));
         Ok(FencedDisk {
             volume: spec.volume.clone(),
             size_bytes: AtomicU64::new(size_bytes),

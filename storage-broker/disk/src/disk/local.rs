@@ -149,7 +149,7 @@ impl LocalDisk {
     /// Opens a disk. Symbolic links must not lead out of the volume's directory.
     pub async fn open(spec: &DiskSpec) -> Result<LocalDisk, OpenError> {
         let asked = spec.clone();
-        let opened = tokio::task::spawn_blocking(move || LocalDisk::open_file(&asked)).await;
+        let opened = host_util::spawn_blocking(move || LocalDisk::open_file(&asked)).await;
         let file = opened.unwrap_or_else(|error| {
             Err(OpenError::Io {
                 directory: Default::default(),

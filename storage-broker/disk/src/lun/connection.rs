@@ -83,7 +83,7 @@ impl Connection {
         };
         let (calls, stop) = (connection.calls.clone(), connection.stop.clone());
         let (input, output) = stream.into_split();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             let why = tokio::select! {
                 Err(error) = receive(input, &calls) => error.to_string(),
                 Err(error) = wire::write_frames(output, queue) => error.to_string(),

@@ -165,20 +165,20 @@ impl Connection {
         let end = Arc::new(End::default());
         let calls = PendingCalls::default();
         let (read_half, write_half) = stream.into().into_split();
-        let writer = tokio::spawn(write_calls(
+        let writer = host_util::spawn(write_calls(
             write_half,
             outgoing,
             calls.clone(),
             end.clone(),
         ));
-        let reader = tokio::spawn(read_replies(
+        let reader = host_util::spawn(read_replies(
             read_half,
             calls.clone(),
             end.clone(),
             call_timeout,
         ));
         let ended = end.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             // Calls can be added or answered until both tasks have ended.
             let _ = tokio::join!(writer, reader);
             let why = ended.why();

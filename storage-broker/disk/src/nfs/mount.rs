@@ -274,7 +274,7 @@ async fn run_detached<T: Send + 'static>(
     timeout: Duration,
     call: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Unanswered> {
-    let task = tokio::spawn(tokio::time::timeout(timeout, call));
+    let task = host_util::spawn(tokio::time::timeout(timeout, call));
     match task.await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(_)) => Err(Unanswered::TimedOut(timeout)),

@@ -119,7 +119,7 @@ impl ScriptedServer {
             lives.subscribe(),
             stop.clone(),
         );
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             loop {
                 let accepted = tokio::select! {
                     () = stopped.cancelled() => return,
@@ -129,7 +129,7 @@ impl ScriptedServer {
                 world2.lock().unwrap().connections += 1;
                 let life = life.borrow().clone();
                 let (world, behavior) = (world2.clone(), mood2.clone());
-                tokio::spawn(async move {
+                host_util::spawn(async move {
                     tokio::select! {
                         () = life.cancelled() => {}
                         () = serve(stream, world, behavior) => {}
@@ -225,7 +225,7 @@ async fn serve(
                 let (world, behavior, replies) =
                     (world.clone(), behavior.subscribe(), replies.clone());
                 // The task outlives the connection, as a call inside a real server does.
-                tokio::spawn(async move {
+                host_util::spawn(async move {
                     if let Some(reply) = answer(&record, &world, behavior).await {
                         let _ = replies.send(reply);
                     }

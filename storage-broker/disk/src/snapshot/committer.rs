@@ -145,7 +145,7 @@ impl Committer {
         });
         let io = write_and_flush(self.file.clone(), writes.collect());
         Some(Box::new(Started {
-            io: AbortOnDropHandle::new(tokio::spawn(io)),
+            io: AbortOnDropHandle::new(host_util::spawn(io)),
             commit,
             was_unattended: false,
         }))

@@ -131,7 +131,7 @@ impl Inner {
 /// Republishes the combined status whenever `disk` changes, until either is dropped.
 fn forward_status(inner: &Arc<Inner>, disk: &Arc<dyn Disk>) {
     let (inner, mut watch) = (Arc::downgrade(inner), disk.watch());
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         while watch.changed().await.is_ok() {
             match inner.upgrade() {
                 Some(inner) => inner.publish(),

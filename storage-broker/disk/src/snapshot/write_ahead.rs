@@ -46,7 +46,7 @@ impl WriteAhead {
     ) {
         self.is_enabled.store(true, Ordering::SeqCst);
         let shared = self.clone();
-        tokio::spawn(async move {
+        host_util::spawn(async move {
             loop {
                 let has_ended = timeout(PERIOD, shared.given_up.notified()).await.is_err();
                 let Some(trackers) = trackers() else {

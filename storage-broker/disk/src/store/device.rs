@@ -30,7 +30,7 @@ impl DeviceVolume {
     ) -> Result<T> {
         let url = self.url.clone();
         let path = url.path.clone();
-        let worked = tokio::task::spawn_blocking(move || work(&url)).await;
+        let worked = host_util::spawn_blocking(move || work(&url)).await;
         let worked = worked.unwrap_or_else(|error| {
             Err(DeviceError::Io {
                 path,

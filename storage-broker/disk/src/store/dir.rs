@@ -75,7 +75,7 @@ impl DirVolume {
         work: impl FnOnce(&DirVolume) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let volume = self.clone();
-        match tokio::task::spawn_blocking(move || work(&volume)).await {
+        match host_util::spawn_blocking(move || work(&volume)).await {
             Ok(result) => result,
             Err(error) => Err(self.failed(what)(io::Error::other(error))),
         }

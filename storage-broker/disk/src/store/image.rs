@@ -14,6 +14,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::{DataMap, Source};
 use crate::disk::Disk;
+use crate::snapshot::is_zeroes;
 
 /// The size of the longest block.
 pub(crate) const BLOCK_BYTES: usize = 256 << 10;
@@ -81,7 +82,7 @@ impl Image {
         let path = path.to_owned();
         let opened = {
             let path = path.clone();
-            tokio::task::spawn_blocking(move || open(&path)).await
+            host_util::spawn_blocking(move || open(&path)).await
         };
         let opened = opened.unwrap_or_else(|error| {
             Err(ImageError::Read {
@@ -157,7 +158,7 @@ async fn next_range((image, mut offset): Search) -> io::Result<Option<(Range<u64
         }
         Ok(None)
     };
-    tokio::task::spawn_blocking(search).await?
+    host_util::spawn_blocking(search).await?
 }
 
 async fn read_range(image: Arc<DiskImage>, range: Range<u64>) -> io::Result<(u64, Bytes)> {
@@ -166,16 +167,15 @@ async fn read_range(image: Arc<DiskImage>, range: Range<u64>) -> io::Result<(u64
         image.read(&mut data, range.start)?;
         Ok((range.start, data.into()))
     };
-    tokio::task::spawn_blocking(read).await?
+    host_util::spawn_blocking(read).await?
 }
 
 fn nonzero_blocks((offset, data): (u64, Bytes)) -> Vec<(u64, Bytes)> {
-    static ZEROES: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     let blocks = (offset..)
         .step_by(BLOCK_BYTES)
         .zip(data.chunks(BLOCK_BYTES));
     blocks
-        .filter(|(_, block)| **block != ZEROES[..block.len()])
+        .filter(|(_, block)| !is_zeroes(block))
         .map(|(offset, block)| (offset, data.slice_ref(block)))
         .collect()
 }

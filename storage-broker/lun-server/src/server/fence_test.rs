@@ -51,7 +51,7 @@ impl Shared {
             "no other node has joined the LUN; when one has, run: clusterctl volume check"
         } else {
             // The test must run to its end even if the caller gives up.
-            let tested = tokio::spawn(self.test_eviction(session, certificate)).await;
+            let tested = host_util::spawn(self.test_eviction(session, certificate)).await;
             return Ok(tested.map_err(|error| ServerError::Io(error.into()))??);
         };
         certificate.is_fenced = view.is_fenced;

@@ -157,7 +157,8 @@ impl Shared {
 
     /// Works under the session until the host has to register again.
     async fn stay(&self, session: &Arc<Session>, paths: &BTreeSet<String>) {
-        let _duties = AbortOnDropHandle::new(tokio::spawn(session.clone().keep(self.is_read_only)));
+        let _duties =
+            AbortOnDropHandle::new(host_util::spawn(session.clone().keep(self.is_read_only)));
         let mut views = self.ledger.views();
         let retired = async {
             let _ = views

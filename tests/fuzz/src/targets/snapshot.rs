@@ -47,7 +47,7 @@ fn run(data: &[u8]) {
         Some((2, changes)) => {
             let mut state = cached(&STATE, cluster::state);
             disturb(&mut state, &mut Input(changes));
-            if let Ok(state) = serde_json::from_value::<ClusterState>(state) {
+            if let Ok(state) = cluster_model::json::decode_value::<ClusterState>(&state) {
                 cluster::decide_everything(&state);
                 block_on(render_views(&state));
                 same_after_a_snapshot(&state);
@@ -82,7 +82,7 @@ fn commands(mut input: Input<'_>) {
             "request": format!("r{number}"), "actor": "fuzz", "at_ms": 2_000_000 + number, "command": command,
         });
         disturb(&mut entry, &mut input);
-        if let Ok(entry) = serde_json::from_value::<Envelope>(entry) {
+        if let Ok(entry) = cluster_model::json::decode_value::<Envelope>(&entry) {
             state.apply(LogIndex(state.applied.0.saturating_add(1)), &entry);
             cluster::decide_everything(&state);
         }

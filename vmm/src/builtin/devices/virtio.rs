@@ -39,6 +39,7 @@ impl Tasks {
         runtime: &tokio::runtime::Handle,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        let task = futures::FutureExt::boxed(task);
         self.0.push(runtime.spawn(task).abort_handle());
     }
 }

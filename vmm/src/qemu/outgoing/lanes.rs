@@ -67,7 +67,7 @@ pub fn one_way(socket: UnixStream, open: Open) -> BoxStream {
 pub fn with_return_path(socket: UnixStream, open: Open, pre_copy: CancellationToken) -> BoxStream {
     let (reader, mut writer) = tokio::io::split(relayed(Box::new(socket)));
     let (requests, mut messages) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(async move {
+    host_util::spawn(async move {
         let relay = relay_messages(&mut messages, &mut writer);
         pre_copy.run_until_cancelled(relay).await;
         // This fails only if QEMU has already finished.

@@ -114,7 +114,7 @@ impl Download<'_> {
                 };
                 // Not awaited: the reply shares a connection with the data, and the next report replaces a lost one.
                 let mut client = connection.operations.clone();
-                tokio::spawn(async move { client.operation_report(request).await });
+                host_util::spawn(async move { client.operation_report(request).await });
             }
         }
         Ok(false)

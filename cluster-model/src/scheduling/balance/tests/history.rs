@@ -21,7 +21,7 @@ fn cluster(nodes: usize, vms: impl IntoIterator<Item = (usize, u32, u32)>) -> De
             "cpu_milli": milli, "cpu_deviation_milli": deviation,
         })
     };
-    serde_json::from_value(json!({
+    crate::json::decode_value(&json!({
         "settings": { "balance_auto": true },
         "nodes": (0..nodes).map(node).collect::<Vec<_>>(),
         "vms": vms.into_iter().enumerate().map(vm).collect::<Vec<_>>(),

@@ -124,7 +124,7 @@ impl Client {
             return Err(DirectoryError::ServiceAccount(answer.clone()));
         }
         // The task records a refusal even if the caller hangs up.
-        let bind = tokio::spawn(async move {
+        let bind = host_util::spawn(async move {
             let verdict = connection.bind(&name, &password).await?;
             match verdict {
                 Bind::Accepted => Ok(connection),
@@ -158,7 +158,7 @@ impl Client {
             return Ok(config.clone());
         }
         let settings = self.settings.clone();
-        let config = tokio::task::spawn_blocking(move || tls_config(&settings.ca_pem)).await;
+        let config = host_util::spawn_blocking(move || tls_config(&settings.ca_pem)).await;
         let config = config.map_err(|it| DirectoryError::Broken(it.to_string()))??;
         *cached = Some((Instant::now(), config.clone()));
         Ok(config)

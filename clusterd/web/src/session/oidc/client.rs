@@ -181,7 +181,7 @@ impl OidcClient {
 
 /// Loading the host's certificates reads many files.
 async fn http_client_for(ca_pem: String) -> Result<reqwest::Client, OidcError> {
-    let built = tokio::task::spawn_blocking(move || http_client::trusting(&ca_pem)).await;
+    let built = host_util::spawn_blocking(move || http_client::trusting(&ca_pem)).await;
     let built = built.map_err(|error| unusable("HTTP client", &error))?;
     built.map_err(|error| unusable("certificate authorities", &error))
 }

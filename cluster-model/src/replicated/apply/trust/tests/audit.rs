@@ -227,7 +227,7 @@ proptest! {
 #[test]
 fn an_entry_from_before_there_was_an_audit_is_still_read() {
     let old = r#"{"request":"r","actor":"a","at_ms":1,"command":{"uncordon":{"node":1}}}"#;
-    let envelope: Envelope = serde_json::from_str(old).expect("an entry");
+    let envelope: Envelope = crate::json::decode(old.as_bytes()).expect("an entry");
     assert_eq!(envelope.asked, None);
     assert_eq!(envelope.request, RequestId("r".into()));
 }
