@@ -57,6 +57,12 @@ pub(crate) const BEGUN_REVERTS: u32 = 4;
 /// Schedules follow VMs by UUID and record the state of their backups, and a single backup can be deleted.
 pub(crate) const BACKUP_HEALTH: u32 = 4;
 
+/// A verification that finds damage ends the pause before the schedule's next backup.
+pub(crate) const PROMPT_REPLACEMENTS: u32 = 5;
+
+/// Every node accepts a VM's UUID in place of its name.
+pub const UUID_LOOKUP: u32 = 4;
+
 /// A volume records the cluster that owns each VM ([`crate::storage::owner`]).
 pub(crate) const OWNER_RECORDS: u32 = 4;
 
@@ -265,10 +271,13 @@ pub const WATCHDOGS: u32 = 2;
 /// Running VMs can be redefined, paused and reset, and VMs can use named networks and VLANs.
 pub const DAILY_VERBS: u32 = 2;
 
+/// The test guest starts on a disk with other data only by permission ([`crate::VmSpec::overwrite_disks`]).
+pub const BLANK_TEST_DISKS: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,
-    newest: 4,
+    newest: 5,
 };
 
 /// The range assumed for a node that has not reported one.

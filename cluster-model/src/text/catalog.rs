@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 /// A kind, the names of its facts, and its wording.
-pub(super) type Message = (&'static str, &'static [&'static str], &'static str);
+pub(crate) type Message = (&'static str, &'static [&'static str], &'static str);
 
 /// Defines messages as `Kind(fact, …) "wording"`, and a type for each, against which `text!` is checked.
 macro_rules! messages {
@@ -40,7 +40,7 @@ pub(crate) use self::remotes::*;
 pub(crate) use self::storage::*;
 pub(crate) use self::vms::*;
 
-pub(super) fn all() -> Vec<Message> {
+pub(crate) fn all() -> Vec<Message> {
     [
         cluster::MESSAGES,
         migrations::MESSAGES,

@@ -1,11 +1,12 @@
 //! Checks that released formats stay readable, and that nothing is written below its level.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::access::every_command;
+use crate::feature_levels::STORED_FACTS;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::reply::Outcome;
@@ -14,18 +15,21 @@ use crate::replicated::state::operations::{NewVm, Task};
 use crate::testing::{World, name, pc};
 
 /// The output of each frozen level, oldest first.
-const GOLDEN: [&str; 3] = [
+const GOLDEN: [&str; 4] = [
     include_str!("../../../tests/levels/1.json"),
     include_str!("../../../tests/levels/2.json"),
     include_str!("../../../tests/levels/3.json"),
+    include_str!("../../../tests/levels/4.json"),
 ];
 
-/// Serializes every command and a sample state.
+/// Serializes every command, the facts of every kind of message, and a sample state.
 fn written() -> Value {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, NodeId(1));
     let commands = every_command(NodeId(2), vm, crate::ids::MigrationId(9));
-    json!({ "commands": commands, "state": world.state })
+    let messages = crate::text::catalog::all().into_iter();
+    let messages = BTreeMap::from_iter(messages.map(|(kind, facts, _)| (kind, facts)));
+    json!({ "commands": commands, "messages": messages, "state": world.state })
 }
 
 fn names(commands: &Value) -> BTreeSet<String> {
@@ -81,6 +85,19 @@ fn frozen_levels_round_trip_unchanged() {
 }
 
 #[test]
+fn frozen_messages_keep_their_facts() {
+    let current = written();
+    for (level, text) in (FIRST..).zip(GOLDEN) {
+        if level >= STORED_FACTS {
+            let golden: Value = serde_json::from_str(text).unwrap();
+            for (kind, facts) in golden["messages"].as_object().unwrap() {
+                assert_eq!(current["messages"][kind], *facts, "{kind} of level {level}");
+            }
+        }
+    }
+}
+
+#[test]
 fn raising_the_level_excludes_older_nodes() {
     let mut world = World::new(2, 1_024);
     let next = world.state.level + 1;
@@ -131,7 +148,7 @@ fn features_are_refused_below_their_level() {
 
 #[test]
 fn frozen_levels_gain_no_field_or_variant() {
-    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463];
+    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463, 471];
     let listed = [
         cluster::listed(),
         commands::listed(),

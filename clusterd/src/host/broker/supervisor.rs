@@ -20,9 +20,7 @@ impl Broker {
     /// Starts the daemon if none answers on its socket, and replaces one that has outlived an upgrade.
     pub async fn ensure(&self) -> Result<(), BrokerError> {
         let is_current = |daemon: &wire::DescribeReply| {
-            // Earlier builds of level 4 would damage the snapshots of a disk that has grown.
-            (daemon.level >= LEVELS.newest && daemon.follows_snapshot_layouts)
-                || self.has_started.load(Ordering::Relaxed)
+            daemon.level >= LEVELS.newest || self.has_started.load(Ordering::Relaxed)
         };
         if self.describe().await.as_ref().is_some_and(is_current) {
             return Ok(());
