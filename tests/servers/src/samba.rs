@@ -48,8 +48,12 @@ impl Samba {
 
     /// Starts with more lines of `smb.conf`. They continue `[global]`, and may begin other sections.
     pub fn start_with(lines: &[&str]) -> Samba {
+        Samba::start_on(NEXT_PORT.fetch_add(1, Ordering::Relaxed), lines)
+    }
+
+    /// Like [`Samba::start_with`], on a fixed port.
+    pub fn start_on(port: u16, lines: &[&str]) -> Samba {
         let site = Site::new();
-        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         // A share takes its defaults from the lines above it.
         let global_lines = lines.iter().take_while(|it| !it.starts_with('[')).count();
         let (global, sections) = lines.split_at(global_lines);

@@ -5,7 +5,9 @@ mod archive;
 mod command_line;
 mod output;
 mod record;
+mod routes;
 mod script;
+mod servers;
 mod upgrade;
 
 use std::fs;
@@ -13,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clusterd::raft;
+use host_util::testing::wait_until;
 use serde_json::{Value, json};
 
 use self::script::Session;
@@ -30,6 +33,14 @@ impl Release {
         let all: Vec<Release> = lines(&names).map(Release::named).collect();
         ensure!(!all.is_empty(), "no release is listed");
         Ok(all)
+    }
+
+    /// The first release that has `file`, and all later ones.
+    fn having(file: &str) -> anyhow::Result<Vec<Release>> {
+        let all = Release::all()?.into_iter();
+        let later = Vec::from_iter(all.skip_while(|it| !it.0.join(file).exists()));
+        ensure!(!later.is_empty(), "no release has {file}");
+        Ok(later)
     }
 
     fn named(name: &str) -> Release {
@@ -72,6 +83,16 @@ fn grpc_api_stays_compatible() -> anyhow::Result<()> {
 }
 
 #[test]
+fn rest_routes_stay_compatible() -> anyhow::Result<()> {
+    let current = routes::describe(&routes::current()?);
+    for release in Release::having(routes::FILE)? {
+        let old = routes::describe(&serde_json::from_str(&release.read(routes::FILE)?)?);
+        release.check(old.difference(&current).cloned().collect())?;
+    }
+    Ok(())
+}
+
+#[test]
 fn commands_flags_and_config_keys_remain() -> anyhow::Result<()> {
     let programs = command_line::Programs::current()?;
     let current = programs.describe()?;
@@ -101,7 +122,7 @@ async fn old_scripts_get_compatible_output() -> anyhow::Result<()> {
                 .check(missing.map(str::to_owned).collect())
                 .map(Some)
         };
-        session.cluster.wait("the metrics", exported).await?;
+        wait_until("the metrics", exported).await?;
     }
     Ok(())
 }

@@ -16,6 +16,14 @@ const ARCHIVE: &str = "cluster.tar.zst";
 const MANIFEST: &str = "manifest.json";
 const EXPORT: &str = "nfs/export";
 const CLUSTER_BACKUP: &str = "cluster.backup";
+/// The files that scripts create in the working directory, and those of storage servers.
+const OTHER_FILES: [&str; 5] = [
+    "vm-backups",
+    "config",
+    "lun",
+    "backup.key",
+    super::servers::DIRECTORY,
+];
 /// The cluster's three nodes, and the only node of its remote.
 const STORED_NODES: [&str; 4] = ["n1", "n2", "n3", "n5"];
 /// The durable parts of a node's data directory.
@@ -28,7 +36,9 @@ struct Manifest {
     identities: BTreeMap<PathBuf, [u8; 16]>,
 }
 
-pub fn pack(release: &Release, folder: &Path, variables: Variables) -> anyhow::Result<()> {
+pub fn pack(release: &Release, folder: &Path, mut variables: Variables) -> anyhow::Result<()> {
+    let now_ns = host_util::clock::realtime_ns();
+    variables.insert("recorded_ns".into(), now_ns.to_string());
     let mut identities = BTreeMap::new();
     for path in walk(folder, EXPORT.into())? {
         identities.insert(path.clone(), identity(&folder.join(path))?);
@@ -46,8 +56,10 @@ pub fn pack(release: &Release, folder: &Path, variables: Variables) -> anyhow::R
     encoder.window_log(26)?;
     let mut archive = tar::Builder::new(encoder);
     let nodes = STORED_NODES.map(|node| NODE_FILES.map(|file| Path::new(node).join(file)));
-    let shared = [MANIFEST, EXPORT, CLUSTER_BACKUP, "vm-backups", "config"].map(PathBuf::from);
-    let parts = shared.into_iter().chain(nodes.concat());
+    let shared = [MANIFEST, EXPORT, CLUSTER_BACKUP]
+        .iter()
+        .chain(&OTHER_FILES);
+    let parts = shared.map(PathBuf::from).chain(nodes.concat());
     for part in parts.filter(|part| folder.join(part).exists()) {
         for path in walk(folder, part)? {
             archive.append_path_with_name(folder.join(&path), path)?;

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::command_line::Programs;
 use super::script::{STORED_SUBNET, Session};
-use super::{Release, archive};
+use super::{Release, archive, routes, servers};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes fixtures: cargo xtask record-release"]
@@ -33,12 +33,10 @@ async fn record_release() -> anyhow::Result<()> {
             .collect(),
     )?;
     write("metrics.txt", Vec::from_iter(session.metrics().await?))?;
+    let document = serde_json::to_string_pretty(&session.openapi().await?)?;
+    write(routes::FILE, vec![document])?;
 
     session.run(&release, "store.txt").await?;
-    let mut variables = session.variables.clone();
-    variables.insert(
-        "recorded_ns".into(),
-        host_util::clock::realtime_ns().to_string(),
-    );
-    archive::pack(&release, session.folder(), variables)
+    archive::pack(&release, session.folder(), session.variables.clone())?;
+    servers::record(&release, &programs.0)
 }

@@ -8,15 +8,13 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
 use clusterctl::local::{API_PORT, LocalCluster, Member, NFS_PORT, Plan};
-use nix::sys::signal::Signal;
+use host_util::testing::{PATIENCE, wait_until};
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::{Change, NodeUncordonRequest};
 use serde_json::Value;
-use tests::cluster::faults::kill;
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{PATIENCE, TestCluster};
+use tests::cluster::{TestCluster, shift_wall_clock};
 use tests::ctl::CommandOutput;
-use tests::ensure_data;
 
 use super::command_line::Programs;
 use super::output::Output;
@@ -59,6 +57,7 @@ impl Session {
             subnet,
             memory_mib: 4096,
             cpus: 16,
+            failpoints: true,
             programs: names.map(|name| (name.into(), programs.0.clone())).into(),
             environment: [(
                 host_util::clock::VARIABLE.into(),
@@ -89,7 +88,7 @@ impl Session {
             ))?))
         };
         Ok(Session {
-            _reservation: cluster.wait("a free subnet", reserve).await?,
+            _reservation: wait_until("a free subnet", reserve).await?,
             variables: names
                 .map(|name| (name.into(), cluster.ip(name).to_string()))
                 .into(),
@@ -137,6 +136,7 @@ impl Session {
             }
             ["@kill", node] => local.kill_node(local.index_of(node)?),
             ["@stop", node] => stop_clusterd(&mut self.cluster, node).await?,
+            ["@arm", node, failpoints] => self.cluster.arm(node, failpoints)?,
             ["@init"] => {
                 let mut words = vec!["cluster", "init"];
                 if self
@@ -157,6 +157,9 @@ impl Session {
                 self.bind(name, cluster_model::Sha256(hash).to_string())?;
             }
             ["@mkdir", directory] => fs::create_dir(self.folder().join(directory))?,
+            ["@blank", file, mib] => {
+                fs::File::create(self.folder().join(file))?.set_len(mib.parse::<u64>()? << 20)?
+            }
             ["@write", file, content] => {
                 clusterctl::private_file::write(&self.folder().join(file), content.as_bytes())?
             }
@@ -180,7 +183,7 @@ impl Session {
     /// Sets a variable, or checks its value if it is already set.
     fn bind(&mut self, name: &str, value: String) -> anyhow::Result<()> {
         let bound = self.variables.entry(name.into()).or_insert(value.clone());
-        ensure_data!(*bound == value, "{name} was {bound}, is {value}");
+        ensure!(*bound == value, "{name} was {bound}, is {value}");
         Ok(())
     }
 
@@ -190,7 +193,12 @@ impl Session {
         words: &[&str],
         succeeds: Option<bool>,
     ) -> anyhow::Result<()> {
-        let response = self.execute("clusterctl", words).await?;
+        // At its recorded time of day, a schedule would start backups in the middle of the script.
+        let (mut words, distant) = (words.to_vec(), crate::backups::distant_time());
+        if let Some(flag) = words.iter().position(|it| *it == "--at") {
+            words[flag + 1] = &distant;
+        }
+        let response = self.execute("clusterctl", &words).await?;
         ensure!(
             succeeds.is_none_or(|it| it == (response.code == 0)),
             "{response:?}"
@@ -222,7 +230,7 @@ impl Session {
             ensure!(holds, "{pointer} is {found} in {json}");
             Ok(Some(json))
         };
-        self.last = self.cluster.wait(pointer, look).await?;
+        self.last = wait_until(pointer, look).await?;
         Ok(())
     }
 
@@ -286,6 +294,20 @@ impl Session {
         Ok(())
     }
 
+    /// The OpenAPI document that n1 serves.
+    pub async fn openapi(&self) -> anyhow::Result<Value> {
+        let shown = self.execute("clusterctl", &["cluster", "ca", "show"]);
+        let root = text(&printed(&shown.await?), "/roots/0/certificate_pem")?;
+        let http = reqwest::Client::builder()
+            .add_root_certificate(reqwest::Certificate::from_pem(root.as_bytes())?)
+            .no_proxy()
+            .build()?;
+        let address = self.cluster.local.nodes[0].address;
+        let url = format!("https://{address}/v1/openapi.json");
+        let response = http.get(url).send().await?.error_for_status()?;
+        Ok(serde_json::from_slice(&response.bytes().await?)?)
+    }
+
     /// The metrics of all running nodes: one line per name, and one per name and label.
     pub async fn metrics(&self) -> anyhow::Result<BTreeSet<String>> {
         let mut lines = BTreeSet::new();
@@ -316,7 +338,7 @@ pub async fn stop_clusterd(cluster: &mut TestCluster, node: &str) -> anyhow::Res
             .is_empty()
             .then_some(()))
     };
-    cluster.wait("clusterd to exit", exited).await?;
+    wait_until("clusterd to exit", exited).await?;
     cluster.local.kill_clusterd(at);
     Ok(())
 }

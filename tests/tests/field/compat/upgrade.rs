@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use cluster_model::replicated::level::IN_PLACE_MOVES;
 use cluster_model::replicated::state::HardwareRevision;
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeState, vm_spec};
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::pc::WORKER_DISK;
 
 use super::command_line::Programs;
@@ -28,10 +28,8 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     );
     let new = Programs::current()?.0;
     let mut cluster = TestCluster::start(Setup {
-        fast: false,
-        relay: false,
         programs: NODES.map(|node| (node.into(), old.clone())).into(),
-        ..Setup::default()
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     cluster.import_worker().await?;
@@ -59,14 +57,16 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     ensure!(level(&cluster).await? == old_level, "{early:?}");
     let newest = HardwareRevision::NEWEST.to_string();
     let new_hardware = ["vm", "set", PC, "--hardware-revision", &newest];
-    let refused = cluster.ctl_at("n2", &new_hardware).await?;
-    ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
-    // The old node would accept this schedule, and never verify anything.
-    let verified =
-        "backup schedule set daily --vm pc --to-volume vol-a --keep-last 1 --verify-every 7d";
-    let verified: Vec<&str> = verified.split(' ').collect();
-    let refused = cluster.ctl_at("n1", &verified).await?;
-    ensure!(refused.refuses_with(&["format level 4"]), "{refused:?}");
+    if old_level < 4 {
+        let refused = cluster.ctl_at("n2", &new_hardware).await?;
+        ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
+        // The old node would accept this schedule, and never verify anything.
+        let verified =
+            "backup schedule set daily --vm pc --to-volume vol-a --keep-last 1 --verify-every 7d";
+        let verified: Vec<&str> = verified.split(' ').collect();
+        let refused = cluster.ctl_at("n1", &verified).await?;
+        ensure!(refused.refuses_with(&["format level 4"]), "{refused:?}");
+    }
     migrate(&cluster, "n2", &new).await?;
     // The old version reads everything that the new one wrote, and adopts its monitors.
     install(&mut cluster, "n2", &old).await?;
@@ -75,12 +75,14 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     for node in NODES {
         install(&mut cluster, node, &new).await?;
     }
-    let validated = cluster.ctl(&["cluster", "validate"]).await?;
-    ensure!(validated.out.contains("skipped: level"), "{validated:?}");
+    if old_level < 4 {
+        let validated = cluster.ctl(&["cluster", "validate"]).await?;
+        ensure!(validated.out.contains("skipped: level"), "{validated:?}");
+    }
     cluster.does("-y cluster upgrade finalize").await?;
     ensure!(level(&cluster).await? == cluster_model::LEVELS.newest);
 
-    // The old monitors and brokers are still running at the new level.
+    // The old monitors are still running at the new level.
     cluster.does("vm snapshot create pc upgraded").await?;
     cluster.does("vm set pc --priority 600").await?;
     cluster.does("volume check vol-a").await?;
@@ -110,7 +112,7 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     cluster.ctl(&new_hardware).await?.ended(0)?;
     cluster.does("vm start pc").await?;
     let after = cluster.wait_worker(PC, |now| now.boots == 2).await?;
-    ensure_data!(after.found >= before.flushed, "{before:?}, then {after:?}");
+    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
     cluster.no_loss(BUILTIN)
 }
 
@@ -126,7 +128,7 @@ async fn install(cluster: &mut TestCluster, node: &str, programs: &Path) -> anyh
         let mut nodes = cluster.nodes().await?.into_iter();
         Ok(nodes.find(|it| it.name == node && it.state() == NodeState::Up && it.note.is_empty()))
     };
-    cluster.wait(&format!("{node} to return"), is_back).await?;
+    wait_until(&format!("{node} to return"), is_back).await?;
     guests_work(cluster).await?;
     for vm in before {
         ensure!(
@@ -157,7 +159,7 @@ async fn migrate(cluster: &TestCluster, to: &str, programs: &Path) -> anyhow::Re
             );
             Ok(Some(()))
         };
-        cluster.wait("the monitor", monitor).await?;
+        wait_until("the monitor", monitor).await?;
     }
     guests_work(cluster).await
 }
