@@ -83,6 +83,9 @@ pub struct Plan {
     /// The URL of an external volume, which replaces the embedded NFS server (tests).
     #[serde(default)]
     pub volume: Option<String>,
+    /// Settings that are changed before the other nodes join (tests).
+    #[serde(skip)]
+    pub settings: Option<proto::admin::Settings>,
 }
 
 /// A process of the cluster.

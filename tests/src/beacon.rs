@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use host_util::lock::MutexExt;
+use host_util::testing::wait_until;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::cluster::{TestCluster, wrong_data};
+use crate::cluster::TestCluster;
 use crate::counter::boot_disk;
 
 /// The VM's name.
@@ -110,16 +111,16 @@ impl Listener {
     }
 
     /// Waits for another frame.
-    pub async fn wait_frame(&self, cluster: &TestCluster) -> anyhow::Result<()> {
+    pub async fn wait_frame(&self) -> anyhow::Result<()> {
         let before = self.frames();
         let has_sent = async || Ok((self.frames() > before).then_some(()));
-        cluster.wait("a frame of the beacon", has_sent).await
+        wait_until("a frame of the beacon", has_sent).await
     }
 
     /// Fails if two copies have ever sent frames in overlapping periods.
     pub fn check(&self) -> anyhow::Result<()> {
         match &self.0.locked().overlap {
-            Some(evidence) => Err(wrong_data(format!("{NAME} ran twice: {evidence}"))),
+            Some(evidence) => anyhow::bail!("{NAME} ran twice: {evidence}"),
             None => Ok(()),
         }
     }

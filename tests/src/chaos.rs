@@ -25,7 +25,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
-use clusterctl::local::{LocalCluster, Plan, processes_of};
+use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
 use nix::unistd::Pid;
 use proto::admin::{
     MigrationListRequest, NodeState, NodeUncordonRequest, Settings, SettingsSetRequest,
@@ -37,7 +38,7 @@ use rand::{Rng, SeedableRng};
 use serde::Serialize;
 
 use crate::beacon;
-use crate::cluster::{TestCluster, TestVm};
+use crate::cluster::{Leases, Setup, TestCluster, TestVm};
 use checker::Checker;
 use copies::FaultLog;
 use faults::{Fault, Faults, Part};
@@ -291,55 +292,44 @@ async fn storms(
 
 impl World {
     async fn start(options: &Options) -> anyhow::Result<World> {
-        let folder = tempfile::Builder::new().prefix("baton-chaos-").tempdir()?;
-        let mut plan = Plan {
-            folder: folder.path().join("cluster"),
-            subnet: SUBNET,
-            memory_mib: 2048,
-            cpus: 4,
-            fast: true,
+        let setup = Setup {
             clocks: true,
             bridge: Some(GUEST_BRIDGE.into()),
-            ..Plan::default()
+            ..Setup::new(options.nodes, Leases::Fast)
         };
-        plan.environment
-            .insert(vmm::run_log::VARIABLE.into(), "1".into());
-        std::fs::create_dir_all(&plan.folder)?;
-        Network::Second.add()?;
-        network::add_guest_switch()?;
-        let mut networks = Vec::new();
-        for number in 1..=options.nodes {
-            let name = format!("n{number}");
-            let network = Namespace::make(&name, plan.ip(number))?;
-            network.join(Network::Second)?;
-            network.add_guest_bridge()?;
-            plan.enter.insert(name, network.prefix());
-            networks.push(network);
-        }
-        let storage_network = Namespace::make("nfs", plan.ip(0))?;
-        plan.enter.insert("nfs".into(), storage_network.prefix());
-        let server = match options.server {
-            ServerKind::Embedded => Server::Embedded,
-            ServerKind::Ganesha => {
-                let address = (plan.ip(0), clusterctl::local::NFS_PORT).into();
-                let files = plan.folder.join("nfs");
-                let mut ganesha = Ganesha::prepare(&files, storage_network.prefix(), address)?;
-                plan.volume = Some(ganesha.url());
-                ganesha.start()?;
-                Server::Ganesha(ganesha)
+        let started = TestCluster::start_with(setup, |plan| {
+            plan.subnet = SUBNET;
+            plan.environment
+                .insert(vmm::run_log::VARIABLE.into(), "1".into());
+            std::fs::create_dir_all(&plan.folder)?;
+            Network::Second.add()?;
+            network::add_guest_switch()?;
+            let mut networks = Vec::new();
+            for number in 1..=options.nodes {
+                let name = format!("n{number}");
+                let network = Namespace::make(&name, plan.ip(number))?;
+                network.join(Network::Second)?;
+                network.add_guest_bridge()?;
+                plan.enter.insert(name, network.prefix());
+                networks.push(network);
             }
-        };
-        let timeline = Arc::new(Timeline::create(folder.path())?);
-        let local = LocalCluster::up(plan, options.nodes, |_| {}).await;
-        let local = match local {
-            Ok(local) => local,
-            Err(error) => {
-                let kept = folder.keep();
-                return Err(error).context(format!("kept: {}", kept.display()));
-            }
-        };
-        let cluster = TestCluster::around(local, folder).await?;
-        crate::cluster::turn_off_trash(&cluster.local).await?;
+            let storage_network = Namespace::make("nfs", plan.ip(0))?;
+            plan.enter.insert("nfs".into(), storage_network.prefix());
+            let server = match options.server {
+                ServerKind::Embedded => Server::Embedded,
+                ServerKind::Ganesha => {
+                    let address = (plan.ip(0), clusterctl::local::NFS_PORT).into();
+                    let files = plan.folder.join("nfs");
+                    let mut ganesha = Ganesha::prepare(&files, storage_network.prefix(), address)?;
+                    plan.volume = Some(ganesha.url());
+                    ganesha.start()?;
+                    Server::Ganesha(ganesha)
+                }
+            };
+            let timeline = Timeline::create(plan.folder.parent().context("no parent directory")?)?;
+            Ok((networks, storage_network, server, Arc::new(timeline)))
+        });
+        let (cluster, (networks, storage_network, server, timeline)) = started.await?;
         let request = SettingsSetRequest {
             change: Some(change(None, "chaos")),
             // Quarantines and restart limits would end the run.
@@ -431,69 +421,66 @@ impl World {
             );
         }
         let mut seen = String::new();
-        self.cluster
-            .wait("every node in service", async || {
-                let nodes = self.cluster.nodes().await?;
-                for node in &nodes {
-                    if matches!(
-                        node.state(),
-                        NodeState::Draining | NodeState::Drained | NodeState::Quarantined
-                    ) {
-                        let request = NodeUncordonRequest {
-                            change: Some(change(None, "chaos")),
-                            node: node.name.clone(),
-                            failback: false,
-                        };
-                        self.cluster.api().await?.api.node_uncordon(request).await?;
-                    }
+        wait_until("every node in service", async || {
+            let nodes = self.cluster.nodes().await?;
+            for node in &nodes {
+                if matches!(
+                    node.state(),
+                    NodeState::Draining | NodeState::Drained | NodeState::Quarantined
+                ) {
+                    let request = NodeUncordonRequest {
+                        change: Some(change(None, "chaos")),
+                        node: node.name.clone(),
+                        failback: false,
+                    };
+                    self.cluster.api().await?.api.node_uncordon(request).await?;
                 }
-                let states: Vec<_> = nodes.iter().map(|node| node.state().word()).collect();
-                seen = states.join(", ");
-                let up = states.iter().all(|state| *state == "up");
-                Ok((up && nodes.len() == self.cluster.local.nodes.len()).then_some(()))
-            })
-            .await
-            .with_context(|| format!("the nodes' states: {seen}"))?;
+            }
+            let states: Vec<_> = nodes.iter().map(|node| node.state().word()).collect();
+            seen = states.join(", ");
+            let up = states.iter().all(|state| *state == "up");
+            Ok((up && nodes.len() == self.cluster.local.nodes.len()).then_some(()))
+        })
+        .await
+        .with_context(|| format!("the nodes' states: {seen}"))?;
         self.start_all().await
     }
 
     /// Starts stopped and held VMs, then waits for every guest's progress and the end of all migrations.
     async fn start_all(&self) -> anyhow::Result<Vec<VmView>> {
         for name in vm_names() {
-            self.cluster
-                .wait(&format!("{name} running"), async || {
-                    let vm = self.cluster.vm(name).await?;
-                    if vm.desired != "running" || !vm.held.is_empty() {
-                        let request = VmStartRequest {
-                            skip_admission: false,
-                            change: Some(change(None, "chaos")),
-                            name: name.into(),
-                            node: String::new(),
-                        };
-                        self.cluster.api().await?.api.vm_start(request).await?;
-                        return Ok(None);
-                    }
-                    Ok((vm.state() == VmState::Running).then_some(()))
-                })
-                .await?;
+            wait_until(&format!("{name} running"), async || {
+                let vm = self.cluster.vm(name).await?;
+                if vm.desired != "running" || !vm.held.is_empty() {
+                    let request = VmStartRequest {
+                        skip_admission: false,
+                        change: Some(change(None, "chaos")),
+                        name: name.into(),
+                        node: String::new(),
+                    };
+                    self.cluster.api().await?.api.vm_start(request).await?;
+                    return Ok(None);
+                }
+                Ok((vm.state() == VmState::Running).then_some(()))
+            })
+            .await?;
             match name {
                 qemu_guest::NAME => qemu_guest::wait_progress(self).await?,
-                beacon::NAME => self.beacon.wait_frame(&self.cluster).await?,
+                beacon::NAME => self.beacon.wait_frame().await?,
                 _ => drop(self.cluster.wait_progress(name).await?),
             }
         }
-        self.cluster
-            .wait("every migration to end", async || {
-                let request = MigrationListRequest {
-                    all: false,
-                    vm: String::new(),
-                    ..Default::default()
-                };
-                let mut api = self.cluster.api().await?;
-                let open = api.api.migration_list(request).await?.into_inner();
-                Ok(open.migrations.is_empty().then_some(()))
-            })
-            .await?;
+        wait_until("every migration to end", async || {
+            let request = MigrationListRequest {
+                all: false,
+                vm: String::new(),
+                ..Default::default()
+            };
+            let mut api = self.cluster.api().await?;
+            let open = api.api.migration_list(request).await?.into_inner();
+            Ok(open.migrations.is_empty().then_some(()))
+        })
+        .await?;
         self.machines().await
     }
 

@@ -3,82 +3,38 @@
 //! Each test guest has a *witness* file outside the cluster, in which its monitors record the blocks that it flushed
 //! and the blocks that it found at each boot. Comparing the two reveals lost writes.
 
-pub mod faults;
 mod report;
+mod setup;
 mod vms;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clusterctl::client::Connection;
 use clusterctl::local::relay::Relay;
 use clusterctl::local::{LocalCluster, Plan};
 use host_util::lock::MutexExt;
-use proto::admin::{
-    EventView, EventsRequest, NodeListRequest, NodeView, Settings, SettingsSetRequest,
-};
+use host_util::testing::{PATIENCE, wait_until};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use proto::admin::{EventView, EventsRequest, NodeListRequest, NodeView, Settings};
+use proto::monitor::monitor_client::MonitorClient;
+use proto::monitor::{DescribeRequest, MonitorStatus};
 
-use self::faults::{Links, Processes};
-pub use self::report::wrong_data;
+pub use self::setup::{Leases, Setup};
 pub use self::vms::TestVm;
-
-/// The timeout of every wait.
-pub const PATIENCE: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// If this variable is set, every cluster's directory is kept, with its logs.
 const KEEP_LOGS: &str = "BATON_TEST_KEEP";
 
-#[derive(Clone, Debug)]
-pub struct Setup {
-    pub nodes: u8,
-    /// Use the fast lease profile.
-    pub fast: bool,
-    /// The memory that each node offers.
-    pub memory_mib: u64,
-    /// Whether every link goes through a relay and can be cut.
-    pub relay: bool,
-    /// A bridge name for VMs; `lan` maps to the bridge `lan-n1` on n1.
-    pub bridge: Option<String>,
-    /// Additional environment variables for every node.
-    pub environment: BTreeMap<String, String>,
-    /// Whether the NFS server requires TLS.
-    pub nfs_tls: bool,
-    /// Program directories by node name. Other nodes run this build.
-    pub programs: BTreeMap<String, PathBuf>,
-    /// Whether the file `clock` in a node's directory shifts its clocks.
-    pub clocks: bool,
-    /// Whether deleted disks go to the trash, as in a new cluster, instead of disappearing.
-    pub trash: bool,
-}
-
-impl Default for Setup {
-    fn default() -> Setup {
-        Setup {
-            nodes: 3,
-            fast: true,
-            memory_mib: 2048,
-            relay: true,
-            bridge: None,
-            environment: BTreeMap::new(),
-            nfs_tls: false,
-            programs: BTreeMap::new(),
-            clocks: false,
-            trash: false,
-        }
-    }
-}
-
 /// A running cluster. Dropping it kills every process and removes its directory.
 pub struct TestCluster {
-    pub local: Processes,
-    pub relay: Links,
-    ready_at_ms: u64,
+    pub local: LocalCluster,
+    pub relay: Relay,
     witnesses: PathBuf,
     folder: Option<tempfile::TempDir>,
 }
@@ -107,31 +63,38 @@ fn reserve_third_octet() -> anyhow::Result<u8> {
     anyhow::bail!("250 processes of this host run test clusters")
 }
 
-/// Makes deletions immediate, for tests that count files. An older release ignores the request.
-pub async fn turn_off_trash(local: &LocalCluster) -> anyhow::Result<()> {
-    let request = SettingsSetRequest {
-        change: Some(clusterctl::client::change(None, "test")),
-        settings: Some(Settings {
-            trash_retention_s: Some(0),
-            ..Settings::default()
-        }),
-    };
-    local.connect_any().await?.api.settings_set(request).await?;
-    Ok(())
+/// Shifts the wall clock of the processes that read `clock_file`.
+pub fn shift_wall_clock(clock_file: &Path, shift_ns: i64) -> anyhow::Result<()> {
+    Ok(host_util::clock::write_shifts(clock_file, 0, shift_ns)?)
 }
 
 impl TestCluster {
     /// Starts a cluster. On failure, the error names the directory with the logs.
     pub async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
+        Ok(TestCluster::start_with(setup, |_| Ok(())).await?.0)
+    }
+
+    /// Like [`TestCluster::start`], after `prepare` has adapted the plan, for example to network namespaces.
+    pub async fn start_with<T>(
+        setup: Setup,
+        prepare: impl FnOnce(&mut Plan) -> anyhow::Result<T>,
+    ) -> anyhow::Result<(TestCluster, T)> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
         let third = reserve_third_octet()?;
         let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
-        let plan = Plan {
+        let timing = setup.leases.settings();
+        let mut plan = Plan {
             folder: folder.path().join("cluster"),
             subnet: [127, second, third],
             memory_mib: setup.memory_mib,
             cpus: 4,
-            fast: setup.fast,
+            fast: setup.leases != Leases::Standard,
+            settings: Some(Settings {
+                freeze_ms: Some(timing.freeze_ms),
+                lost_ms: Some(timing.lost_ms),
+                trash_retention_s: (!setup.trash).then_some(0),
+                ..Settings::default()
+            }),
             relay: setup.relay.then_some([127, second + 1, third]),
             failpoints: true,
             bridge: setup.bridge.clone(),
@@ -141,6 +104,7 @@ impl TestCluster {
             programs: setup.programs.clone(),
             ..Plan::default()
         };
+        let prepared = prepare(&mut plan)?;
         let pairs = if setup.relay {
             plan.relay_pairs(setup.nodes)
         } else {
@@ -149,26 +113,18 @@ impl TestCluster {
         let relay = Relay::start(&pairs)
             .await
             .context("cannot start the relay")?;
-        let witnesses = folder.path().join("witnesses");
-        std::fs::create_dir_all(&witnesses)?;
-        let cluster = match LocalCluster::up(plan, setup.nodes, |_| {}).await {
-            Ok(local) => TestCluster {
-                local: Processes(local),
-                relay: Links(relay),
-                ready_at_ms: faults::now_ms(),
-                witnesses,
-                folder: Some(folder),
-            },
+        match LocalCluster::up(plan, setup.nodes, |_| {}).await {
+            Ok(local) => {
+                let mut cluster = TestCluster::around(local, folder).await?;
+                cluster.relay = relay;
+                Ok((cluster, prepared))
+            }
             Err(error) => {
                 let kept = folder.keep();
                 report::DaemonLog::read(&kept.join("cluster")).print();
                 bail!("{error} (kept: {})", kept.display())
             }
-        };
-        if !setup.trash {
-            turn_off_trash(&cluster.local).await?;
         }
-        Ok(cluster)
     }
 
     /// Wraps a running cluster without relays, and takes ownership of its directory.
@@ -179,9 +135,8 @@ impl TestCluster {
         let witnesses = folder.path().join("witnesses");
         std::fs::create_dir_all(&witnesses)?;
         Ok(TestCluster {
-            local: Processes(local),
-            relay: Links(Relay::start(&[]).await?),
-            ready_at_ms: faults::now_ms(),
+            local,
+            relay: Relay::start(&[]).await?,
             witnesses,
             folder: Some(folder),
         })
@@ -239,7 +194,6 @@ impl TestCluster {
 
     /// Arms the failpoints `name=action,…` in every process of a node. An empty string disarms them.
     pub fn arm(&self, node: &str, failpoints: &str) -> anyhow::Result<()> {
-        faults::record();
         let at = self.local.index_of(node)?;
         Ok(std::fs::write(
             self.local.nodes[at].folder.join("failpoints"),
@@ -259,7 +213,7 @@ impl TestCluster {
     }
 
     pub async fn leader(&self) -> anyhow::Result<String> {
-        self.wait("a leader", async || {
+        wait_until("a leader", async || {
             Ok(self
                 .nodes()
                 .await?
@@ -285,29 +239,40 @@ impl TestCluster {
         Ok(events)
     }
 
-    /// Polls until the closure returns a value. Errors are retried because tests kill nodes; the last one is returned
-    /// after [`PATIENCE`].
-    pub async fn wait<T>(
-        &self,
-        what: &str,
-        mut look: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
-    ) -> anyhow::Result<T> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let found = look().await;
-            match found {
-                Ok(Some(value)) => return Ok(value),
-                Ok(None) if Instant::now() > deadline => {
-                    bail!("{what}: not within {} s", PATIENCE.as_secs())
-                }
-                Err(error) if Instant::now() > deadline => {
-                    return Err(
-                        error.context(format!("{what}: not within {} s", PATIENCE.as_secs()))
-                    );
-                }
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
+    /// Returns the statuses of a node's monitors, without asking its daemon.
+    pub async fn monitors(&self, node: &str) -> anyhow::Result<Vec<MonitorStatus>> {
+        let folder = &self.local.nodes[self.local.index_of(node)?].folder;
+        let mut statuses = Vec::new();
+        for entry in std::fs::read_dir(folder.join("vms")).into_iter().flatten() {
+            let mut client = MonitorClient::new(proto::unix::channel(entry?.path().join("ctl")));
+            let asked = client.describe(DescribeRequest {});
+            // The directory of an exited monitor remains for a while.
+            if let Ok(status) = tokio::time::timeout(PATIENCE, asked).await? {
+                statuses.push(status.into_inner());
             }
         }
+        Ok(statuses)
+    }
+
+    /// Stops a node's daemon with SIGTERM, and waits until it has exited.
+    pub async fn stop_daemon(&self, node: &str) -> anyhow::Result<()> {
+        let pid = Pid::from_raw(self.local.nodes[self.local.index_of(node)?].pid);
+        kill(pid, Signal::SIGTERM)?;
+        let has_exited = async || {
+            let status = waitpid(pid, Some(WaitPidFlag::WNOHANG))?;
+            Ok((status != WaitStatus::StillAlive).then_some(()))
+        };
+        wait_until(&format!("the exit of {node}'s daemon"), has_exited).await
+    }
+
+    /// Waits until this many holds of failpoints are in the log of a node's daemon.
+    pub async fn wait_held(&self, node: &str, count: usize) -> anyhow::Result<()> {
+        let folder = &self.local.nodes[self.local.index_of(node)?].folder;
+        let is_held = async || {
+            let log = std::fs::read_to_string(folder.join("clusterd.log"))?;
+            Ok((log.matches("failpoint holds").count() >= count).then_some(()))
+        };
+        wait_until(&format!("a failpoint to hold {node}"), is_held).await
     }
 
     /// Keeps the cluster's directory after the drop, and returns its path.
@@ -325,13 +290,10 @@ impl Drop for TestCluster {
             eprintln!("the cluster's logs: {}", kept.display());
         }
         for at in 0..self.local.nodes.len() {
-            self.local.0.kill_node(at);
+            self.local.kill_node(at);
         }
         for pid in clusterctl::local::processes_of(&self.local.nfs.folder) {
-            let _ = nix::sys::signal::kill(
-                nix::unistd::Pid::from_raw(pid),
-                nix::sys::signal::Signal::SIGKILL,
-            );
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
 }

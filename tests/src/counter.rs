@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use nix::unistd::Pid;
 
 use crate::cluster::TestCluster;
@@ -99,10 +100,9 @@ pub async fn counts_beyond(
     name: &str,
     number: u32,
 ) -> anyhow::Result<Counters> {
-    cluster
-        .wait(&format!("the guest to count beyond {number}"), async || {
-            let now = counted(cluster, name).await?;
-            Ok((now.number > number).then_some(now))
-        })
-        .await
+    wait_until(&format!("the guest to count beyond {number}"), async || {
+        let now = counted(cluster, name).await?;
+        Ok((now.number > number).then_some(now))
+    })
+    .await
 }

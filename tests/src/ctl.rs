@@ -1,16 +1,13 @@
 //! Runs `clusterctl` and the other programs as processes, and captures their output.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Context;
 use clusterctl::local::program;
+use host_util::testing::PATIENCE;
 use tokio::process::{Child, Command};
 
 use crate::cluster::TestCluster;
-
-/// The timeout of one command.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct CommandOutput {
@@ -84,10 +81,6 @@ impl CommandOutput {
 
     /// Checks the exit code.
     pub fn ended(self, code: i32) -> anyhow::Result<CommandOutput> {
-        crate::ensure_data!(
-            self.code == code || !self.err.contains("checksum"),
-            "{self:?}"
-        );
         anyhow::ensure!(
             self.code == code,
             "ended with {}, not {code}: {self:?}",

@@ -153,8 +153,8 @@ pub struct Row {
 /// The settings that a row needs. Rows with the same profile share a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Profile {
-    /// Selects the default leases instead of the fast ones.
-    default_leases: bool,
+    /// A restarted daemon must return before its node is declared lost, which needs longer leases.
+    restarts_daemon: bool,
     storage_leases: bool,
 }
 
@@ -231,8 +231,7 @@ impl Row {
     fn profile(&self) -> Profile {
         let starts = |action: &Action| matches!(action, Action::StartDaemon(_));
         Profile {
-            // A restarted daemon must return before its node is declared lost.
-            default_leases: self.actions.iter().any(starts),
+            restarts_daemon: self.actions.iter().any(starts),
             storage_leases: self.storage_leases,
         }
     }

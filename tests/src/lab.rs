@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use host_util::testing::{PATIENCE, wait_until};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -24,8 +25,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-use crate::cluster::{Setup, TestCluster};
-use crate::ensure_data;
+use crate::cluster::{Leases, Setup, TestCluster};
 use crate::linux::{LinuxGuest, Nic, PROMPT, Status, Terminal};
 
 /// The name of the switch, which VMs also use as their bridge name.
@@ -50,8 +50,8 @@ const UNANSWERED_MAX: u64 = 256;
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Enough pauses for a migration of a few seconds.
 const PAUSES_KEPT: usize = 4096;
-/// The connection counts as lost after this time without a reply.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
+/// A connection attempt is repeated after this time, because the kernel's own retries slow down.
+const CONNECT_AGAIN: Duration = Duration::from_secs(6);
 /// Linux's ETH_P_RARP.
 const ETHERTYPE_RARP: u16 = 0x8035;
 
@@ -163,12 +163,14 @@ impl RarpListener {
 }
 
 /// Starts a three-node cluster on this network, and boots a Linux guest.
-pub async fn cluster_with_guest(guest: &LinuxGuest, name: &str) -> anyhow::Result<TestCluster> {
+pub async fn cluster_with_guest(
+    guest: &LinuxGuest,
+    name: &str,
+    leases: Leases,
+) -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
-        fast: false,
-        relay: false,
         bridge: Some(SWITCH.into()),
-        ..Setup::default()
+        ..Setup::new(NODES, leases)
     })
     .await?;
     guest.create(&cluster, name, Some(GUEST)).await?;
@@ -213,17 +215,12 @@ struct Answers {
 impl EchoPeer {
     /// Connects, and waits for the first answers.
     pub async fn connect(to: SocketAddr) -> anyhow::Result<EchoPeer> {
-        let deadline = Instant::now() + ANSWER_PATIENCE;
-        let stream = loop {
-            match tokio::time::timeout(ANSWER_PATIENCE / 10, TcpStream::connect(to)).await {
-                Ok(Ok(stream)) => break stream,
-                other => ensure!(
-                    Instant::now() < deadline,
-                    "the guest's echo service does not answer: {other:?}"
-                ),
-            }
-            tokio::time::sleep(BEAT).await;
+        let connect = async || {
+            Ok(Some(
+                tokio::time::timeout(CONNECT_AGAIN, TcpStream::connect(to)).await??,
+            ))
         };
+        let stream = wait_until("the guest's echo service", connect).await?;
         stream.set_nodelay(true)?;
         let (tell, answers) = watch::channel(Answers {
             count: 0,
@@ -247,9 +244,9 @@ impl EchoPeer {
     pub async fn wait_answers(&mut self, more: u64) -> anyhow::Result<()> {
         let wanted = self.answers.borrow().count + more;
         let answered = self.answers.wait_for(|answers| answers.count >= wanted);
-        match tokio::time::timeout(ANSWER_PATIENCE, answered).await {
+        match tokio::time::timeout(PATIENCE, answered).await {
             Ok(Ok(_)) => Ok(()),
-            Err(_) => bail!("the guest has not answered for {ANSWER_PATIENCE:?}"),
+            Err(_) => bail!("the guest has not answered for {PATIENCE:?}"),
             Ok(Err(_)) => {
                 (&mut self.task).await??;
                 bail!("the connection has ended")
@@ -285,7 +282,7 @@ async fn echo(stream: TcpStream, tell: watch::Sender<Answers>) -> anyhow::Result
         let mut bytes = [0; RECORD_BYTES];
         for number in 0u64.. {
             reader.read_exact(&mut bytes).await?;
-            ensure_data!(
+            ensure!(
                 bytes == record(number).as_bytes(),
                 "number {number} came back as {:?}",
                 String::from_utf8_lossy(&bytes)

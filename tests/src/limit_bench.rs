@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Setup, TestCluster};
+use crate::cluster::{Leases, Setup, TestCluster};
 use crate::lab;
-use crate::linux::PATIENCE;
 use crate::pc::WORKER_DISK;
 
 const VM: &str = "limited";
@@ -25,9 +25,9 @@ const SECONDS: u64 = 8;
 /// measured after a migration. The caller must have called [`lab::enter`] before it started the runtime.
 pub async fn measure() -> anyhow::Result<Vec<(&'static str, f64)>> {
     let cluster = TestCluster::start(Setup {
-        fast: false,
+        relay: true,
         bridge: Some(lab::SWITCH.into()),
-        ..Setup::default()
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     cluster.import_worker().await?;

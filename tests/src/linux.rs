@@ -1,21 +1,18 @@
 //! The Linux test guest for the built-in VMM, and access to serial consoles.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{bail, ensure};
 use clusterctl::client::change;
+use host_util::testing::{PATIENCE, wait_until};
 use proto::admin::{VmConsoleInput, VmConsoleOutput, VmCreateRequest};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::TestCluster;
-use crate::ensure_data;
 use crate::guest_files;
-
-/// The timeout for booting and for each command. With emulated kernel mode, a boot takes 7 s, or 75 s on a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(180);
 
 pub const PROMPT: &str = "guest# ";
 
@@ -172,32 +169,31 @@ impl Terminal {
     }
 
     pub async fn status(&mut self) -> anyhow::Result<Status> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let text = self.run("cat /tmp/status").await?;
-            // The file is missing at first, and briefly empty whenever the worker rewrites it.
-            match Status::parse(&text) {
-                Some(status) => return Ok(status),
-                None => ensure!(Instant::now() < deadline, "no status: `{text}`"),
-            }
-        }
+        // The file is missing at first, and briefly empty whenever the worker rewrites it.
+        let read = async || {
+            Ok(self
+                .run("cat /tmp/status")
+                .await
+                .map(|it| Status::parse(&it))
+                .transpose())
+        };
+        wait_until("the worker's status", read).await?
     }
 
     /// Waits until the worker has checked its memory and written blocks beyond `before`.
     pub async fn wait_progress(&mut self, before: Status) -> anyhow::Result<Status> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        let look = async || {
             let status = self.status().await?;
-            ensure_data!(status.errors == 0, "the guest's worker found: {status:?}");
-            if status.rounds > before.rounds && status.block > before.block {
-                return Ok(status);
-            }
+            let has_advanced = status.rounds > before.rounds && status.block > before.block;
             ensure!(
-                Instant::now() < deadline,
-                "the worker does not get on: {before:?}, {status:?}"
+                has_advanced || status.errors > 0,
+                "{before:?}, then {status:?}"
             );
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+            Ok(Some(status))
+        };
+        let status = wait_until("the worker's progress", look).await?;
+        ensure!(status.errors == 0, "the guest's worker found: {status:?}");
+        Ok(status)
     }
 }
 

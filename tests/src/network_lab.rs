@@ -19,15 +19,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use clusterctl::local::{LocalCluster, NFS_PORT, Plan, program};
+use clusterctl::local::{NFS_PORT, program};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeListRequest, NodeView};
-use proto::monitor::monitor_client::MonitorClient;
-use proto::monitor::{DescribeRequest, MonitorStatus};
 
 use crate::chaos::logs::Logs;
 use crate::chaos::network::{self, GUEST_BRIDGE, Namespace, Network, SUBNET};
-use crate::cluster::{TestCluster, faults};
-use crate::{beacon, ensure_data, pc, scrape};
+use crate::cluster::{Leases, Setup, TestCluster};
+use crate::{beacon, pc, scrape};
 use worker::Disk;
 pub use worker::{Pings, Written};
 
@@ -40,7 +39,6 @@ pub const VMS: [&str; 2] = [WORKER, beacon::NAME];
 
 /// An emulated guest on a loaded host may answer this late. The monitors report shorter pauses.
 const PING_GAP_MAX: Duration = Duration::from_secs(3);
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The guests of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +89,6 @@ pub fn run<T: Send>(
         let runtime = builder.worker_threads(2).enable_all().build()?;
         runtime.block_on(async {
             let mut lab = NetworkLab::start(guests).await?;
-            faults::record();
             let outcome = scenario(&mut lab).await.and_then(|value| {
                 lab.beacon.check()?;
                 Logs::default().check(&lab.cluster.local.plan.folder)?;
@@ -100,21 +97,6 @@ pub fn run<T: Send>(
             outcome.with_context(|| format!("logs: {:?}", lab.cluster.keep_logs()))
         })
     })
-}
-
-/// Returns the statuses of a node's monitors, without asking its daemon.
-pub async fn monitors(cluster: &TestCluster, node: &str) -> anyhow::Result<Vec<MonitorStatus>> {
-    let folder = &cluster.local.nodes[cluster.local.index_of(node)?].folder;
-    let mut statuses = Vec::new();
-    for entry in std::fs::read_dir(folder.join("vms"))? {
-        let mut client = MonitorClient::new(proto::unix::channel(entry?.path().join("ctl")));
-        let asked = client.describe(DescribeRequest {});
-        // The directory of an exited monitor remains for a while.
-        if let Ok(status) = tokio::time::timeout(DESCRIBE_TIMEOUT, asked).await? {
-            statuses.push(status.into_inner());
-        }
-    }
-    Ok(statuses)
 }
 
 /// Returns all nodes except one.
@@ -143,40 +125,36 @@ fn start_server(namespace: &Namespace, folder: &Path) -> anyhow::Result<Server> 
 
 impl NetworkLab {
     async fn start(guests: Guests) -> anyhow::Result<NetworkLab> {
-        let folder = tempfile::Builder::new().prefix("baton-lab-").tempdir()?;
-        let mut plan = Plan {
-            folder: folder.path().join("cluster"),
-            subnet: SUBNET,
-            memory_mib: 2048,
-            cpus: 4,
+        let setup = Setup {
             bridge: Some(GUEST_BRIDGE.into()),
-            ..Plan::default()
+            trash: true,
+            ..Setup::new(NODES.len() as u8, Leases::Standard)
         };
-        let server_address = Network::Storage.address(plan.ip(0));
-        plan.volume = Some(format!("nfs://{server_address}:{NFS_PORT}/baton"));
-        Network::Second.add()?;
-        Network::Storage.add()?;
-        network::add_guest_switch()?;
-        let mut namespaces = Vec::new();
-        for (number, name) in (1..).zip(NODES) {
-            let namespace = Namespace::make(name, plan.ip(number))?;
-            namespace.join(Network::Second)?;
+        let (mut cluster, (server, namespaces)) = TestCluster::start_with(setup, |plan| {
+            plan.subnet = SUBNET;
+            let server_address = Network::Storage.address(plan.ip(0));
+            plan.volume = Some(format!("nfs://{server_address}:{NFS_PORT}/baton"));
+            Network::Second.add()?;
+            Network::Storage.add()?;
+            network::add_guest_switch()?;
+            let mut namespaces = Vec::new();
+            for (number, name) in (1..).zip(NODES) {
+                let namespace = Namespace::make(name, plan.ip(number))?;
+                namespace.join(Network::Second)?;
+                namespace.join(Network::Storage)?;
+                namespace.add_guest_bridge()?;
+                plan.enter.insert(name.into(), namespace.prefix());
+                namespaces.push(namespace);
+            }
+            let namespace = Namespace::make(SERVER, plan.ip(0))?;
             namespace.join(Network::Storage)?;
-            namespace.add_guest_bridge()?;
-            plan.enter.insert(name.into(), namespace.prefix());
+            plan.enter.insert(SERVER.into(), namespace.prefix());
+            let server = start_server(&namespace, &plan.folder.join(SERVER))?;
             namespaces.push(namespace);
-        }
-        let namespace = Namespace::make(SERVER, plan.ip(0))?;
-        namespace.join(Network::Storage)?;
-        plan.enter.insert(SERVER.into(), namespace.prefix());
-        let server = start_server(&namespace, &plan.folder.join(SERVER))?;
-        namespaces.push(namespace);
 
-        let local = match LocalCluster::up(plan, NODES.len() as u8, |_| {}).await {
-            Ok(local) => local,
-            Err(error) => return Err(error).context(format!("kept: {:?}", folder.keep())),
-        };
-        let mut cluster = TestCluster::around(local, folder).await?;
+            Ok((server, namespaces))
+        })
+        .await?;
         let host = NODES[1];
         let started = start_guests(&cluster, guests, host).await;
         let disk = started.with_context(|| format!("logs: {:?}", cluster.keep_logs()))?;
@@ -246,7 +224,7 @@ impl NetworkLab {
             seen = api.node_list(NodeListRequest {}).await?.into_inner().nodes;
             Ok(wanted(&seen).then_some(()))
         };
-        let waited = self.cluster.wait(what, look).await;
+        let waited = wait_until(what, look).await;
         let describe = |it: &NodeView| format!("{} {} {:?}", it.name, it.state(), it.links);
         waited.with_context(|| seen.iter().map(describe).collect::<Vec<_>>().join("\n"))
     }
@@ -267,16 +245,16 @@ impl NetworkLab {
         if let Some(disk) = &self.disk {
             let (replies, block) = (self.pings.replies(), disk.read()?.block);
             let has_answered = async || Ok((self.pings.replies() > replies).then_some(()));
-            self.cluster.wait("a ping reply", has_answered).await?;
+            wait_until("a ping reply", has_answered).await?;
             let has_written = async || Ok((disk.read()?.block > block).then_some(()));
-            self.cluster.wait("a disk write", has_written).await?;
+            wait_until("a disk write", has_written).await?;
         }
-        self.beacon.wait_frame(&self.cluster).await
+        self.beacon.wait_frame().await
     }
 
     /// Returns how often the guests on [`NetworkLab::host`] were paused at a deadline.
     async fn expirations(&self) -> anyhow::Result<u32> {
-        let monitors = monitors(&self.cluster, self.host).await?;
+        let monitors = self.cluster.monitors(self.host).await?;
         let has_monitor = |vm: &&str| monitors.iter().any(|it| it.vm_name == *vm);
         ensure!(
             self.vms().iter().all(has_monitor),
@@ -291,7 +269,7 @@ impl NetworkLab {
         let mut term = 0;
         for node in self.cluster.local.nodes.iter().filter(|it| it.pid != 0) {
             let figures = async || Ok(Some(scrape::figures(&self.cluster, &node.name).await?));
-            let figures = self.cluster.wait("the metrics", figures).await?;
+            let figures = wait_until("the metrics", figures).await?;
             term = term.max(scrape::at(&figures, "clusterd_raft_term") as u64);
         }
         Ok(term)
@@ -323,7 +301,7 @@ impl NetworkLab {
         loop {
             self.wait_progress().await?;
             let boots = self.boots()?;
-            ensure_data!(boots == since.boots, "a guest was restarted: {boots:?}");
+            ensure!(boots == since.boots, "a guest was restarted: {boots:?}");
             if Instant::now() >= end {
                 return Ok(());
             }

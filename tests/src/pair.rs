@@ -5,6 +5,7 @@ pub mod failures;
 use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationView, VmState};
 
 use crate::cluster::{Setup, TestCluster};
@@ -49,7 +50,7 @@ impl Pair {
                 let shown = cluster.does(&format!("remote show {other}")).await?;
                 Ok(shown.contains("online").then_some(()))
             };
-            cluster.wait("the pairing", is_online).await?;
+            wait_until("the pairing", is_online).await?;
         }
         Ok(())
     }
@@ -119,7 +120,7 @@ impl Pair {
             );
             Ok(Some(owners[0].0))
         };
-        self.0[0].wait("one owner", look).await
+        wait_until("one owner", look).await
     }
 
     /// Waits until each cluster's NFS server has this many disk and snapshot files.
@@ -135,7 +136,7 @@ impl Pair {
             }
             Ok(Some(()))
         };
-        self.0[0].wait("the files", look).await
+        wait_until("the files", look).await
     }
 
     /// Keeps both clusters' logs if a test has failed.

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::testing::{PATIENCE, wait_until};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::TestCluster;
-use crate::ensure_data;
-use crate::linux::{PATIENCE, Terminal};
+use crate::linux::Terminal;
 use crate::{counter, guest_files};
 
 /// The `--disk` value for a VM that boots the imported worker image.
@@ -43,6 +43,11 @@ pub fn cloud_image() -> anyhow::Result<PathBuf> {
 /// Finds the small image with an SSH server in the directory `BATON_SSH_GUEST`, or builds it with `cargo xtask guest ssh`.
 pub fn ssh_image() -> anyhow::Result<PathBuf> {
     guest_files::file("ssh", "BATON_SSH_GUEST", "ssh.qcow2")
+}
+
+/// Finds the database guest in the directory `BATON_DATABASE_GUEST`, or builds it with `cargo xtask guest database`.
+pub fn database_image() -> anyhow::Result<PathBuf> {
+    guest_files::file("database", "BATON_DATABASE_GUEST", "database.qcow2")
 }
 
 /// Finds QEMU 7.2 below the directory `BATON_OLD_QEMU`, or unpacks it with `cargo xtask guest qemu-7.2`. The program
@@ -125,7 +130,7 @@ impl TestCluster {
     pub async fn worker(&self, vm: &str) -> anyhow::Result<Status> {
         let text = self.shell(vm, "worker status").await?;
         let status = Status::parse(&text).with_context(|| format!("no status: `{text}`"))?;
-        ensure_data!(status.is_sound(), "{vm}'s worker found: {status:?}");
+        ensure!(status.is_sound(), "{vm}'s worker found: {status:?}");
         Ok(status)
     }
 
@@ -135,14 +140,12 @@ impl TestCluster {
         vm: &str,
         wanted: impl Fn(&Status) -> bool,
     ) -> anyhow::Result<Status> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let status = self.worker(vm).await?;
-            if wanted(&status) {
-                return Ok(status);
-            }
-            ensure!(Instant::now() < deadline, "{vm}'s worker stays: {status:?}");
-        }
+        // A worker that reports wrong data ends the wait.
+        let look = async || match self.worker(vm).await {
+            Ok(status) if !wanted(&status) => anyhow::bail!("{status:?}"),
+            result => Ok(Some(result)),
+        };
+        wait_until(&format!("{vm}'s worker"), look).await?
     }
 
     /// Runs a command in the worker guest and returns its output. Waits for a boot and follows migrations. The command
@@ -184,7 +187,7 @@ impl TestCluster {
     /// Waits until the VM's console can be opened.
     pub async fn terminal(&self, vm: &str) -> anyhow::Result<Terminal> {
         let open = async || Ok(Some(Terminal::open(self, vm).await?));
-        self.wait(&format!("{vm}'s console"), open).await
+        wait_until(&format!("{vm}'s console"), open).await
     }
 }
 

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
+use host_util::testing::{PATIENCE, wait_until};
 use proto::admin::MigrationView;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -19,7 +20,7 @@ use tokio::process::{Child, Command};
 
 use crate::measure;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Benchmarks time a migration by polling for its end.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The destination's listening address. Replies go to 127.0.0.1, so a benchmark can shape one direction.
 pub const DESTINATION: &str = "127.0.0.2";
@@ -321,18 +322,11 @@ impl Process {
 }
 
 async fn connect(child: &mut Child, socket: &Path) -> anyhow::Result<UnixStream> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match UnixStream::connect(socket).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => {
-                let ended = child.try_wait()?;
-                ensure!(ended.is_none(), "QEMU has ended: {ended:?}");
-                ensure!(Instant::now() < deadline, "QEMU does not answer: {error}");
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let connect = async || match child.try_wait()? {
+        Some(status) => Ok(Some(Err(anyhow::anyhow!("QEMU has ended: {status}")))),
+        None => Ok(Some(Ok(UnixStream::connect(socket).await?))),
+    };
+    wait_until("QEMU's socket", connect).await?
 }
 
 fn free_port() -> anyhow::Result<u16> {

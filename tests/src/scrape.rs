@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -26,7 +26,7 @@ pub async fn figures(cluster: &TestCluster, node: &str) -> anyhow::Result<Figure
         stream.read_to_string(&mut text).await?;
         anyhow::Ok(text)
     };
-    let text = tokio::time::timeout(Duration::from_secs(10), fetch).await??;
+    let text = tokio::time::timeout(PATIENCE, fetch).await??;
     let (head, body) = text.split_once("\r\n\r\n").context("no body")?;
     ensure!(
         head.starts_with("HTTP/1.1 200") && head.to_ascii_lowercase().contains("text/plain"),

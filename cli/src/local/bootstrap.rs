@@ -109,6 +109,13 @@ impl LocalCluster {
             "cluster `local` created on n1 ({}), with its own certificate authority",
             self.nodes[0].address
         ));
+        if self.plan.settings.is_some() {
+            let request = proto::admin::SettingsSetRequest {
+                change: change(),
+                settings: self.plan.settings.clone(),
+            };
+            first.api.settings_set(request).await?;
+        }
         for at in 1..self.nodes.len() {
             let request = proto::admin::NodeAddRequest {
                 change: change(),

@@ -1,6 +1,6 @@
 //! Tests the host checks, before and after joining.
 
-use cluster_model::{NodeRole, Settings};
+use cluster_model::NodeRole;
 use clusterd::check::{self, Finding, State};
 use clusterd::member::NodeHandle;
 use proto::admin::admin_client::AdminClient;
@@ -8,7 +8,7 @@ use proto::admin::{FindingState, NodeCheckReply, NodeCheckRequest};
 use proto::token::Secret;
 use tonic::{Code, Status};
 
-use crate::rig::Rig;
+use crate::rig::{Rig, long_leases};
 
 /// Asks on the Unix socket of one node about another, or about itself.
 async fn ask(at: &NodeHandle, node: &str) -> Result<NodeCheckReply, Status> {
@@ -26,7 +26,7 @@ fn named<'f>(findings: &'f [Finding], name: &str) -> &'f Finding {
 #[tokio::test(flavor = "multi_thread")]
 async fn check_runs_on_the_named_node() {
     let mut rig = Rig::without_machines();
-    rig.cluster(2, Settings::fast()).await;
+    rig.cluster(2, long_leases()).await;
     let first = rig.handle(1);
     for (node, answers) in [("", "n1"), ("n1", "n1"), ("n2", "n2"), ("node/n2", "n2")] {
         let reply = ask(&first, node).await.unwrap();
@@ -68,7 +68,7 @@ async fn check_runs_on_the_named_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn join_check_does_not_consume_the_token() {
     let mut rig = Rig::without_machines();
-    rig.cluster(1, Settings::fast()).await;
+    rig.cluster(1, long_leases()).await;
     let token = rig.token("n2", NodeRole::Learner).await;
     let config = rig.config(2);
     let found = check::join::check(&config, Some(&token)).await;

@@ -1,13 +1,13 @@
 //! Tests that a node's broken optional parts reach the leader and `node check`.
 
-use cluster_model::{AlertKind, ClusterState, NodeRole, Settings};
+use cluster_model::{AlertKind, ClusterState, NodeRole};
 use clusterd::fencing::FenceAgent;
 use clusterd::node::Node;
 use clusterd::option_types::OwnCertificate;
 use proto::admin::NodeCheckRequest;
 use proto::admin::admin_client::AdminClient;
 
-use crate::rig::Rig;
+use crate::rig::{Rig, long_leases};
 
 fn failing_parts(state: &ClusterState) -> Vec<&str> {
     let alerts = state.alerts.iter();
@@ -18,7 +18,7 @@ fn failing_parts(state: &ClusterState) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_reports_its_broken_parts_without_their_secrets() {
     let mut rig = Rig::without_machines();
-    rig.cluster(1, Settings::fast()).await;
+    rig.cluster(1, long_leases()).await;
     rig.join(2, NodeRole::Learner).await;
     rig.take(2).stop().await;
 

@@ -2,18 +2,14 @@
 
 use std::time::Duration;
 
-use cluster_model::{Liveness, NodeRole, Settings};
+use cluster_model::{Liveness, NodeRole};
 
-use crate::rig::{Rig, eventually};
-
-fn settings() -> Settings {
-    Settings::fast()
-}
+use crate::rig::{Rig, eventually, long_leases, short_leases};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_get_votes_and_leases() {
     let mut rig = Rig::without_machines();
-    rig.cluster(3, settings()).await;
+    rig.cluster(3, long_leases()).await;
     for number in 1..=3 {
         let member = rig.handle(number).member().unwrap();
         let raft = member.log.raft.clone();
@@ -36,7 +32,7 @@ async fn three_nodes_get_votes_and_leases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crashed_node_is_declared_lost_and_comes_back() {
     let mut rig = Rig::without_machines();
-    rig.cluster(3, settings()).await;
+    rig.cluster(3, short_leases()).await;
     let lost = rig.node_id(3);
     rig.take(3).crash().await;
     rig.until(1, "n3 is lost", |state| {
@@ -69,7 +65,7 @@ async fn a_crashed_node_is_declared_lost_and_comes_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn planned_stop_causes_no_node_loss() {
     let mut rig = Rig::without_machines();
-    rig.cluster(3, settings()).await;
+    rig.cluster(3, short_leases()).await;
     // Stop the leader, which must transfer its leadership.
     let leader = (1..=3)
         .find(|&number| rig.handle(number).member().unwrap().log.raft.is_leader())
@@ -81,8 +77,8 @@ async fn planned_stop_causes_no_node_loss() {
         state.nodes[&node].absence.is_some()
     })
     .await;
-    // Well beyond the fast profile's loss timeout.
-    let waited = Duration::from_millis(u64::from(settings().lost_ms) * 2);
+    // Well beyond the loss timeout.
+    let waited = Duration::from_millis(u64::from(short_leases().lost_ms) * 3 / 2);
     let lost = tokio::time::timeout(waited, async {
         let member = rig.handle(other).member().unwrap();
         let mut state = member.log.raft.state();
@@ -116,7 +112,7 @@ async fn data_directory_admits_one_daemon() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_can_change_its_address() {
     let mut rig = Rig::without_machines();
-    rig.cluster(3, settings()).await;
+    rig.cluster(3, long_leases()).await;
     let leads = |number: usize| rig.handle(number).member().unwrap().log.raft.is_leader();
     // First a follower, then the leader, which transfers its leadership when it stops.
     let leader = (1..=3).find(|&number| leads(number)).unwrap();

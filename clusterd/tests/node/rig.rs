@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use clap::Parser;
 use cluster_model::access::Sha256;
@@ -12,10 +11,26 @@ use clusterd::certificates::RecoveryKey;
 use clusterd::config::{Cli, Config};
 use clusterd::member::NodeHandle;
 use clusterd::node::Node;
+use host_util::testing::{PATIENCE, wait_until, wait_until_blocking};
 use proto::token::{JoinToken, Secret};
 
-/// The timeout of every wait, which allows for a loaded host.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+/// Returns settings whose leases no stall of the host outlasts.
+pub fn long_leases() -> Settings {
+    Settings {
+        freeze_ms: 60_000,
+        lost_ms: 72_000,
+        ..Settings::fast()
+    }
+}
+
+/// Returns settings for a test that waits for a lease to expire.
+pub fn short_leases() -> Settings {
+    Settings {
+        freeze_ms: 5_000,
+        lost_ms: 6_500,
+        ..Settings::fast()
+    }
+}
 
 /// A test's nodes.
 pub struct Rig {
@@ -25,7 +40,6 @@ pub struct Rig {
     /// Nodes that are started at another address than at first.
     pub moved: std::collections::BTreeSet<usize>,
     pub nodes: Vec<Option<Node>>,
-    has_stopped_a_node: bool,
 }
 
 /// Chooses addresses that no concurrent test on this host uses.
@@ -45,7 +59,6 @@ impl Rig {
             programs: (vmm.to_owned(), broker.to_owned()),
             moved: Default::default(),
             nodes: Vec::new(),
-            has_stopped_a_node: false,
         }
     }
 
@@ -96,7 +109,6 @@ impl Rig {
     }
 
     pub fn take(&mut self, number: usize) -> Node {
-        self.has_stopped_a_node = true;
         self.nodes[number - 1].take().unwrap()
     }
 
@@ -201,16 +213,14 @@ impl Rig {
     /// Kills all processes that use the nodes' directories.
     fn end_processes(&self) {
         let folder = self.folder.path();
-        for _ in 0..100 {
+        // This runs in `drop`, which must not panic.
+        let _ = wait_until_blocking("the processes' exit", || {
             let left = clusterd::host::process::of_folder(folder);
-            if left.is_empty() {
-                break;
+            for pid in &left {
+                clusterd::host::process::kill(*pid, folder);
             }
-            for pid in left {
-                clusterd::host::process::kill(pid, folder);
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            Ok(left.is_empty().then_some(()))
+        });
         for number in 1..=self.nodes.len() {
             let data_dir = folder.join(format!("n{number}"));
             clusterd::host::cgroups::Groups::of_host(&data_dir).sweep();
@@ -220,23 +230,13 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        // Allows one retry if the test has failed; see `xtask/src/retries.rs`.
-        let saw_a_loss = self.nodes.iter().flatten().any(|node| {
-            let state = node.handle().state();
-            state.events.iter().any(|event| event.kind == "node.lost")
-        });
-        if saw_a_loss && !self.has_stopped_a_node {
-            eprintln!("unprovoked lease loss: a running node was declared lost");
-        }
         self.end_processes();
     }
 }
 
 /// Polls until a condition holds.
 pub async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(tokio::time::Instant::now() < deadline, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until(what, async || Ok(holds().then_some(())))
+        .await
+        .unwrap();
 }

@@ -8,9 +8,10 @@ use cluster_model::{
     Command, Desired, DiskSpec, FenceClass, MigrationCause, MigrationId, MigrationOptions,
     MigrationState, Name, NodeId, Outcome, RequestId, Settings, VmId, Why,
 };
+use host_util::testing::wait_until;
 use proto::monitor::Phase;
 
-use crate::rig::{Rig, eventually};
+use crate::rig::{Rig, eventually, long_leases, short_leases};
 
 /// The programs under test, or why the test cannot run.
 fn programs() -> Result<(PathBuf, PathBuf), String> {
@@ -42,11 +43,11 @@ fn name(text: &str) -> Name {
 }
 
 impl Scene {
-    async fn set(nodes: usize) -> Result<Scene, String> {
+    async fn set(nodes: usize, settings: Settings) -> Result<Scene, String> {
         let (vmm, broker) = programs()?;
         let mut rig = Rig::new(&vmm, &broker);
         let nfs = serve_nfs(&rig, &broker);
-        rig.cluster(nodes, Settings::fast()).await;
+        rig.cluster(nodes, settings).await;
         let scene = Scene { rig, _nfs: nfs };
         scene.add_volume().await;
         Ok(scene)
@@ -71,7 +72,7 @@ impl Scene {
                 ..Default::default()
             }),
             volume_uuid: uuid.clone(),
-            swaps: 0,
+            swaps: 1,
         };
         let adopted = member.host.broker.adopt_volume(request).await.unwrap();
         assert_eq!(adopted.fence_class, "gid-token", "{}", adopted.report);
@@ -229,8 +230,8 @@ fn serve_nfs(rig: &Rig, broker: &Path) -> tokio::process::Child {
 }
 
 macro_rules! scene {
-    ($test:literal, $nodes:literal) => {
-        match Scene::set($nodes).await {
+    ($test:literal, $nodes:literal, $settings:expr) => {
+        match Scene::set($nodes, $settings).await {
             Ok(scene) => scene,
             Err(why) => {
                 host_util::skip!($test, "{why}");
@@ -242,7 +243,11 @@ macro_rules! scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_does_not_forward_requests_to_itself() {
-    let scene = scene!("an_owner_does_not_forward_requests_to_itself", 1);
+    let scene = scene!(
+        "an_owner_does_not_forward_requests_to_itself",
+        1,
+        long_leases()
+    );
     let vm = scene.create("vm-a").await;
     scene.running_on(vm, 1).await;
     assert!(scene.rig.handle(1).owner_channel(vm).unwrap().is_none());
@@ -250,7 +255,7 @@ async fn an_owner_does_not_forward_requests_to_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn vm_starts_migrates_and_stops() {
-    let scene = scene!("vm_starts_migrates_and_stops", 3);
+    let scene = scene!("vm_starts_migrates_and_stops", 3, long_leases());
     let vm = scene.create("vm-a").await;
     let source = scene.running_on(vm, 1).await;
     scene.works(source, vm).await;
@@ -318,7 +323,7 @@ async fn vm_starts_migrates_and_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn monitor_is_confined_and_cleaned_up() {
-    let scene = scene!("monitor_is_confined_and_cleaned_up", 1);
+    let scene = scene!("monitor_is_confined_and_cleaned_up", 1, long_leases());
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
@@ -391,7 +396,7 @@ async fn monitor_is_confined_and_cleaned_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn brief_daemon_crash_spares_guests() {
-    let mut scene = scene!("brief_daemon_crash_spares_guests", 1);
+    let mut scene = scene!("brief_daemon_crash_spares_guests", 1, long_leases());
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
@@ -424,21 +429,15 @@ async fn brief_daemon_crash_spares_guests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_planned_stop_spares_guests() {
-    let mut scene = scene!("long_planned_stop_spares_guests", 1);
+    let mut scene = scene!("long_planned_stop_spares_guests", 1, short_leases());
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
     let monitor = scene.rig.handle(1).monitor_of(vm).unwrap();
     scene.rig.take(1).stop().await;
-    // The test needs real time to pass: the freeze and loss timeouts together.
-    let settings = Settings::fast();
-    let away = Duration::from_millis(u64::from(settings.freeze_ms + settings.lost_ms));
-    let until = tokio::time::Instant::now() + away;
-    while tokio::time::Instant::now() < until {
-        let status = monitor.describe().await.unwrap();
-        assert_eq!(status.phase(), Phase::Running);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let pauses = monitor.describe().await.unwrap().lease_expirations;
+    // The length of the absence is what is tested.
+    tokio::time::sleep(Duration::from_millis(short_leases().lost_ms.into())).await;
     scene.rig.start(1).await;
     eventually("the monitor is found again", || {
         scene.status(node, vm).is_some()
@@ -450,29 +449,20 @@ async fn long_planned_stop_spares_guests() {
         (after.nonce, after.token),
         (monitor.nonce(), monitor.token().0)
     );
-    // A frozen guest would pause from its deadline until the daemon returns.
-    let standstill = away - Duration::from_millis(u64::from(settings.freeze_ms));
-    let gap = Duration::from_nanos(after.guest.unwrap().longest_gap_ns);
-    assert!(gap < standstill / 4, "the guest stood still for {gap:?}");
+    assert_eq!(after.lease_expirations, pauses, "the guest was paused");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn vm_freezes_and_thaws_in_place() {
-    let mut scene = scene!("vm_freezes_and_thaws_in_place", 1);
+    let mut scene = scene!("vm_freezes_and_thaws_in_place", 1, short_leases());
     let vm = scene.create("vm-a").await;
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
     let monitor = scene.rig.handle(1).monitor_of(vm).unwrap();
     scene.rig.take(1).crash().await;
     // The monitor must freeze without its daemon.
-    let frozen = async {
-        while monitor.describe().await.unwrap().phase() != Phase::Frozen {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(crate::rig::PATIENCE, frozen)
-        .await
-        .unwrap();
+    let is_frozen = async || Ok((monitor.describe().await?.phase() == Phase::Frozen).then_some(()));
+    wait_until("the freeze", is_frozen).await.unwrap();
     scene.rig.start(1).await;
     eventually("it runs again", || {
         scene
@@ -488,7 +478,7 @@ async fn vm_freezes_and_thaws_in_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failover_stops_the_old_monitor() {
-    let mut scene = scene!("failover_stops_the_old_monitor", 3);
+    let mut scene = scene!("failover_stops_the_old_monitor", 3, short_leases());
     let vm = scene.create("vm-a").await;
     let lost = scene.running_on(vm, 1).await;
     scene.works(lost, vm).await;

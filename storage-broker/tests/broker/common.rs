@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock};
 
+use host_util::testing::wait_until;
 use nfs_server::ServerTls;
 use nfs_server::TlsArgs;
 use proto::broker::broker_client::BrokerClient;
@@ -56,14 +57,8 @@ impl Daemon {
             ..args(socket.clone())
         };
         let serving = tokio::spawn(serve(args, stop.clone().cancelled_owned()));
-        let started = async {
-            while tokio::net::UnixStream::connect(&socket).await.is_err() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(std::time::Duration::from_secs(10), started)
-            .await
-            .unwrap();
+        let connect = async || Ok(Some(tokio::net::UnixStream::connect(&socket).await?));
+        wait_until("the broker", connect).await.unwrap();
         Daemon {
             client: BrokerClient::new(proto::unix::channel(socket)),
             stop: stop.drop_guard(),

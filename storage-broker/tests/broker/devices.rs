@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
+use host_util::testing::PATIENCE;
 use nix::fcntl::OFlag;
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
@@ -16,7 +17,6 @@ use storage_disk::disk::{Disk, DiskSpec, OpenError, open_disk};
 use crate::common::{Daemon, volume};
 
 const BYTES: u64 = 1 << 20;
-const SOON: Duration = Duration::from_secs(10);
 
 /// A loop device, which is detached when dropped.
 pub struct Loop(PathBuf);
@@ -92,7 +92,7 @@ async fn reads_bypass_the_stale_page_cache() {
         .write(BYTES - 512, vec![8; 512].into())
         .await
         .unwrap();
-    source.drain(SOON).await.unwrap();
+    source.drain(PATIENCE).await.unwrap();
 
     remembers.read_exact_at(&mut old, 0).unwrap();
     assert_eq!(old, [0; 4096], "this kernel still has what it read before");

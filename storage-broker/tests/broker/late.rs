@@ -4,9 +4,9 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use cluster_model::ids::Token;
+use host_util::testing::PATIENCE;
 use nfs3_types::nfs3::{self, NFS_PROGRAM};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
@@ -21,7 +21,6 @@ use tokio::sync::oneshot;
 use crate::common::{BROKER_UID, CLUSTER};
 
 const DISK_BYTES: u64 = 1 << 20;
-const SOON: Duration = Duration::from_secs(60);
 
 /// The behavior of the delayed call's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,7 +152,7 @@ async fn forward(client: TcpStream, server: (String, u16), holds: Arc<Mutex<Opti
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(SOON, future)
+    tokio::time::timeout(PATIENCE, future)
         .await
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
@@ -329,7 +328,7 @@ pub async fn deletion_spares_a_replacement(url: &str, root: &Path) {
     let VolumeUrl::Nfs(address) = &volume.url else {
         panic!("not NFS")
     };
-    let client = mount(address, &Dialer::default(), SOON).await.unwrap();
+    let client = mount(address, &Dialer::default(), PATIENCE).await.unwrap();
     let (file, _) = broker().stat(&volume, &path).await.unwrap().unwrap();
     let late = Claimed {
         path: path.to_string(),

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::testing::{PATIENCE, wait_until};
 use nfs_server::{Config, Server, TlsArgs};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
@@ -22,7 +22,6 @@ use crate::common::{Daemon, client_tls, file, server_tls, volume};
 
 const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 21));
 const RELAY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 22));
-const SOON: Duration = Duration::from_secs(60);
 const BLOCK: u64 = 4096;
 
 /// A server whose path from one node can be cut, which silently delays that node's traffic.
@@ -139,7 +138,7 @@ async fn pass(
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(SOON, future)
+    tokio::time::timeout(PATIENCE, future)
         .await
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
@@ -164,9 +163,8 @@ async fn write_on(disk: Arc<dyn Disk>, written: Arc<AtomicU64>, stop: Arc<Atomic
 }
 
 async fn more(written: &AtomicU64, than: u64) {
-    while written.load(Ordering::SeqCst) < than {
-        tokio::task::yield_now().await;
-    }
+    let has_more = async || Ok((written.load(Ordering::SeqCst) >= than).then_some(()));
+    wait_until("more writes", has_more).await.unwrap();
 }
 
 async fn holds(disk: &Arc<dyn Disk>, number: u64) {
@@ -225,12 +223,10 @@ async fn cut_path_resumes_through_a_relay() {
         let disk = disk.clone();
         async move { disk.write(0, Bytes::from(vec![2; BLOCK as usize])).await }
     });
-    soon("a write without an answer", async {
-        while !disk.writes_unanswered() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    let is_unanswered = async || Ok(disk.writes_unanswered().then_some(()));
+    wait_until("a write without an answer", is_unanswered)
+        .await
+        .unwrap();
     let ticket = "0b".repeat(32);
     let offer = fixture.admit(&[&ticket]).await;
     let (through, told) = fixture.through(&offer, &ticket);
@@ -266,7 +262,7 @@ async fn cut_path_resumes_through_a_relay() {
         .unwrap()
         .into_inner();
     assert!(reply.acknowledged, "{}", reply.error);
-    soon("the re-key", disk.rekey(Token(2), SOON))
+    soon("the re-key", disk.rekey(Token(2), PATIENCE))
         .await
         .unwrap();
     soon("the late write", late).await.unwrap().unwrap();

@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use clap::Parser;
+use host_util::testing::wait_until;
 use rand::RngCore;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::{counter, figures, limit_bench};
 
 const MIB: u64 = 1 << 20;
@@ -57,14 +58,8 @@ fn main() -> anyhow::Result<()> {
 }
 
 async fn measure_clones(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        nodes: 1,
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    })
-    .await?;
-    tests::cluster::turn_off_trash(&cluster.local).await?;
+    let cluster = TestCluster::start(Setup::new(1, Leases::Standard)).await?;
+
     for (image, gib) in [("small", 20), ("large", 200)] {
         import(&cluster, image, gib * GIB, args.data_mib).await?;
     }
@@ -141,7 +136,7 @@ async fn used_mib(cluster: &TestCluster, name: &str) -> anyhow::Result<f64> {
         File::open(root.join(&disk))?.read_exact_at(&mut number, 512)?;
         Ok((number != [0; 4]).then_some(()))
     };
-    cluster.wait("the guest to write", has_written).await?;
+    wait_until("the guest to write", has_written).await?;
     cluster.does(&format!("vm stop {name} --force")).await?;
     let mut bytes = 0;
     for entry in fs::read_dir(&root)? {

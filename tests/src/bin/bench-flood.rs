@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use proto::admin::{Settings, SettingsSetRequest};
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::figures::{self, percentile};
 use tests::scrape::{self, Buckets};
 use tokio::io::AsyncWriteExt;
@@ -36,11 +36,7 @@ struct Args {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let cluster = TestCluster::start(Setup {
-        relay: false,
-        ..Setup::default()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let request = SettingsSetRequest {
         change: Some(clusterctl::client::change(None, "bench")),
         settings: Some(Settings {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use clap::Parser;
 use proto::admin::MigrationState;
-use tests::cluster::TestCluster;
+use tests::cluster::{Leases, TestCluster};
 use tests::figures::{self, percentile};
 use tests::lab::{self, EchoPeer};
 use tests::linux::{LinuxGuest, Terminal};
@@ -36,7 +36,7 @@ fn main() -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let mut cluster = lab::cluster_with_guest(&guest, VM).await?;
+        let mut cluster = lab::cluster_with_guest(&guest, VM, Leases::Standard).await?;
         let outcome = measure(&cluster, &args).await;
         if outcome.is_err()
             && let Some(kept) = cluster.keep_logs()

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Parser;
+use host_util::testing::wait_until;
 use proto::admin::{MigrationView, VmState};
-use tests::cluster::{Setup, TestVm};
+use tests::cluster::{Leases, Setup, TestVm};
 use tests::figures::{self, percentile};
 use tests::pair::Pair;
 
@@ -51,12 +52,7 @@ fn rate_mib_s(end: &MigrationView) -> f64 {
 }
 
 async fn compare(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
-    let setup = Setup {
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    };
-    let pair = Pair::start(setup, "").await?;
+    let pair = Pair::start(Setup::new(3, Leases::Standard), "").await?;
     let machine = TestVm {
         memory_mib: 512,
         working_set_mib: 384,
@@ -97,8 +93,8 @@ async fn there_and_back(pair: &Pair, moves: &mut Vec<MigrationView>) -> anyhow::
 /// Only the link between the source and the destination is delayed, not those to the NFS server or to other voters.
 async fn delayed(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let setup = Setup {
-        fast: false,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
     };
     let pair = Pair::start(setup, "").await?;
     let east = &pair.0[0];
@@ -137,9 +133,8 @@ async fn delayed(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
 /// Measures how long a destination that missed the decision takes to run the VM once the link is back.
 async fn reconnect(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let setup = Setup {
-        nodes: 1,
-        fast: false,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(1, Leases::Standard)
     };
     let pair = Pair::start(setup, "").await?;
     pair.0[0].create(&TestVm::small(VM)).await?;
@@ -152,18 +147,14 @@ async fn reconnect(result: &mut figures::Result, rounds: u32) -> anyhow::Result<
         source
             .does(&format!("--no-wait migrate {VM} --to-cluster {to}"))
             .await?;
-        source
-            .wait("the commit", async || Ok(source.vm(VM).await.err()))
-            .await?;
+        wait_until("the commit", async || Ok(source.vm(VM).await.err())).await?;
         pair.cut();
         source.arm("n1", "")?;
         let is_waiting = async || {
             let migration = destination.vm(VM).await?.migration.context("a migration")?;
             Ok((!migration.obstacle.is_empty()).then_some(()))
         };
-        destination
-            .wait("the destination's alert", is_waiting)
-            .await?;
+        wait_until("the destination's alert", is_waiting).await?;
         pair.heal();
         let healed = Instant::now();
         destination.wait_running(VM).await?;

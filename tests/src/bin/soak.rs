@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use clap::Parser;
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeState, Settings, VmState};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::figures::percentile;
 
 #[derive(Parser)]
@@ -30,12 +31,12 @@ const VMS: [(&str, u64, u32, u32); 2] = [("vm-a", 256, 128, 60), ("vm-b", 128, 3
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let begun = Instant::now();
-    let setup = Setup {
-        fast: !args.default_timing,
-        relay: false,
-        ..Setup::default()
+    let leases = if args.default_timing {
+        Leases::Standard
+    } else {
+        Leases::Fast
     };
-    let mut cluster = TestCluster::start(setup).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, leases)).await?;
     let outcome = soak(&mut cluster, &args).await;
     match &outcome {
         Ok(summary) => println!("{summary} in {} s", begun.elapsed().as_secs()),
@@ -133,15 +134,14 @@ async fn fail_over(cluster: &mut TestCluster, name: &str, number: u64) -> anyhow
         promised.push(cluster.witness(name)?);
     }
     for (name, promised) in victims.iter().zip(promised) {
-        let vm = cluster
-            .wait("a restart elsewhere", async || {
-                let vm = cluster.vm(name).await?;
-                Ok(
-                    (vm.node != victim && vm.state() == VmState::Running && vm.guest.is_some())
-                        .then_some(vm),
-                )
-            })
-            .await?;
+        let vm = wait_until("a restart elsewhere", async || {
+            let vm = cluster.vm(name).await?;
+            Ok(
+                (vm.node != victim && vm.state() == VmState::Running && vm.guest.is_some())
+                    .then_some(vm),
+            )
+        })
+        .await?;
         let guest = cluster.wait_progress(name).await?;
         ensure!(
             guest.found_at_boot >= promised,
@@ -155,14 +155,13 @@ async fn fail_over(cluster: &mut TestCluster, name: &str, number: u64) -> anyhow
         );
     }
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the node's return", async || {
-            Ok(cluster
-                .nodes()
-                .await?
-                .into_iter()
-                .find(|node| node.name == victim && node.state() == NodeState::Up)
-                .map(|_| ()))
-        })
-        .await
+    wait_until("the node's return", async || {
+        Ok(cluster
+            .nodes()
+            .await?
+            .into_iter()
+            .find(|node| node.name == victim && node.state() == NodeState::Up)
+            .map(|_| ()))
+    })
+    .await
 }

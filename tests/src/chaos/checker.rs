@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use cluster_model::Token;
 use cluster_model::ownership::storage_lease::{PERIOD_MS, WAIT_MS};
 use cluster_model::replicated::settings::Settings;
+use host_util::testing::wait_until;
 use nfs3_client::Nfs3ConnectionBuilder;
 use nfs3_client::tokio::TokioConnector;
 use nfs3_types::nfs3::{GETATTR3args, LOOKUP3args, Nfs3Result, diropargs3, filename3};
@@ -65,7 +66,7 @@ impl Checker {
         self.logs.check(&world.cluster.local.plan.folder)?;
         for vm in vms {
             if let Some(guest) = &vm.guest {
-                crate::ensure_data!(
+                ensure!(
                     guest.errors == 0,
                     "{}'s guest reports: {}",
                     vm.name,
@@ -132,16 +133,14 @@ impl Checker {
             .map_or(after, |event| (event.index, event.sequence));
         for at in 1..world.cluster.local.nodes.len() {
             let name = &world.cluster.local.nodes[at].name;
-            let events = world
-                .cluster
-                .wait(&format!("{name} to know the newest event"), async || {
-                    let events = events_after(world, at, after).await?;
-                    let newest = events
-                        .last()
-                        .map_or(after, |event| (event.index, event.sequence));
-                    Ok((newest >= last).then_some(events))
-                })
-                .await?;
+            let events = wait_until(&format!("{name} to know the newest event"), async || {
+                let events = events_after(world, at, after).await?;
+                let newest = events
+                    .last()
+                    .map_or(after, |event| (event.index, event.sequence));
+                Ok((newest >= last).then_some(events))
+            })
+            .await?;
             for (ours, theirs) in first.iter().zip(&events) {
                 ensure!(ours == theirs, "n1 tells {ours:?}, {name} tells {theirs:?}");
             }
@@ -213,11 +212,7 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
             // A forced stop or a host failure tore this write. The new block was never flushed, and it replaced the old
             // one.
             BlockContents::Damaged(found) if found > flushed => {}
-            other => {
-                let message =
-                    format!("slot {slot} holds {other:?} where block {number} was flushed");
-                return Err(crate::cluster::wrong_data(message));
-            }
+            other => anyhow::bail!("slot {slot} holds {other:?} where block {number} was flushed"),
         }
     }
     Ok(())

@@ -13,9 +13,9 @@ mod faults;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
+use host_util::testing::wait_until_blocking;
 use nix::sched::{CloneFlags, unshare};
 
 pub use faults::{Counter, NetworkFault, Traffic};
@@ -26,9 +26,6 @@ pub const SUBNET: [u8; 3] = [10, 78, 0];
 const BRIDGE: &str = "chaos";
 /// The guests' switch, and the bridge name that VMs use. It maps to `lan-n1` on n1.
 pub const GUEST_BRIDGE: &str = "lan";
-/// The timeout for creating a namespace.
-const PATIENCE: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A network between the members, on its own bridge. [`enter`] creates the first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,11 +143,8 @@ impl Namespace {
         let pid = holder.id();
         let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
         let own = std::fs::read_link("/proc/thread-self/ns/net")?;
-        let deadline = Instant::now() + PATIENCE;
-        while std::fs::read_link(&path)? == own {
-            ensure!(Instant::now() < deadline, "{name} got no namespace");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let has_own = || Ok((std::fs::read_link(&path)? != own).then_some(()));
+        wait_until_blocking(&format!("the namespace of {name}"), has_own)?;
         let this = Namespace {
             name: name.into(),
             address,

@@ -1,6 +1,7 @@
 //! A QEMU guest in the chaos run: it counts on its disk and checks its memory.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::VmView;
 
 use super::World;
@@ -20,10 +21,7 @@ async fn read(world: &World) -> anyhow::Result<Counters> {
 pub async fn wait_progress(world: &World) -> anyhow::Result<()> {
     let before = read(world).await?;
     let has_counted = async || Ok((read(world).await?.number > before.number).then_some(()));
-    world
-        .cluster
-        .wait("the QEMU guest to count", has_counted)
-        .await
+    wait_until("the QEMU guest to count", has_counted).await
 }
 
 /// Checks that the disk has not gone back since `last`, as it would after a write by a stale owner.

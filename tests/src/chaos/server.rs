@@ -6,10 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clusterctl::local::LocalCluster;
+use host_util::testing::wait_until_blocking;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
@@ -28,9 +29,8 @@ const EXPORTS: [&str; 2] = ["export", "second"];
 pub const SECOND_VOLUME: &str = "vol-b";
 const NFS_PORT: u16 = 2049;
 const MOUNT_PORT: u16 = 20048;
-/// The startup timeout. Startup takes two seconds on an idle host.
-const READY: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An nfs-ganesha process in the storage network namespace and its own mount namespace.
 pub struct Ganesha {
@@ -111,9 +111,9 @@ impl Ganesha {
     /// Ganesha's write verifier is its start time in seconds, so no client could detect a restart within the same
     /// second. This function therefore waits for the next second.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        while second()? == self.began_in {
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        wait_until_blocking("the next second", || {
+            Ok((second()? != self.began_in).then_some(()))
+        })?;
         let folder = self.folder.display();
         // The portmapper and ganesha keep sockets, locks and state at fixed places.
         let script = format!(
@@ -148,14 +148,13 @@ impl Ganesha {
         self.running = Some(child);
         for port in [NFS_PORT, MOUNT_PORT] {
             let address = SocketAddr::new(self.address.ip(), port);
-            let begun = Instant::now();
-            while std::net::TcpStream::connect_timeout(&address, POLL_INTERVAL * 50).is_err() {
-                ensure!(
-                    begun.elapsed() < READY,
-                    "nfs-ganesha does not answer at {address}: see {folder}"
-                );
-                std::thread::sleep(POLL_INTERVAL);
-            }
+            let connect = || {
+                Ok(Some(std::net::TcpStream::connect_timeout(
+                    &address,
+                    CONNECT_TIMEOUT,
+                )?))
+            };
+            wait_until_blocking(&format!("nfs-ganesha at {address} (see {folder})"), connect)?;
         }
         self.began_in = second()?;
         Ok(())

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
+use host_util::testing::wait_until;
 use proto::admin::{
     GuestView, MigrationListRequest, MigrationState, MigrationView, VmCreateRequest, VmListRequest,
     VmMigrateRequest, VmStartRequest, VmState, VmStopRequest, VmView,
@@ -11,8 +12,7 @@ use proto::admin::{
 use serde_json::json;
 use vmm::builtin::devices::selfcheck::witness;
 
-use super::{TestCluster, report};
-use crate::ensure_data;
+use super::TestCluster;
 
 /// A VM that runs the self-checking guest.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ impl TestCluster {
     pub fn no_loss(&self, vm: &str) -> anyhow::Result<()> {
         let events = witness::read(&self.witness_path(vm))?;
         let losses = witness::losses(&events);
-        ensure_data!(losses.is_empty(), "{vm}: {losses:?}");
+        ensure!(losses.is_empty(), "{vm}: {losses:?}");
         Ok(())
     }
 
@@ -93,7 +93,7 @@ impl TestCluster {
         let spec = json!({
             "vcpus": 1,
             "memory_mib": machine.memory_mib,
-            "boot": { "self-check": { "working_set_mib": machine.working_set_mib, "dirty_mib_s": machine.dirty_mib_s } },
+            "boot": { "self-check": { "working_set_mib": machine.working_set_mib, "dirty_mib_s": machine.dirty_mib_s, "overwrite_disks": true } },
             "disks": disks,
             "priority": machine.priority,
             "witness": self.witnesses.join(&machine.name),
@@ -135,7 +135,6 @@ impl TestCluster {
             .vms;
         list.into_iter()
             .next()
-            .inspect(report_guest_errors)
             .with_context(|| format!("no machine {name}"))
     }
 
@@ -165,7 +164,7 @@ impl TestCluster {
 
     /// Waits until a migration is aborted, or has cut over and reported its downtime.
     pub async fn wait_migration(&self, id: &str) -> anyhow::Result<MigrationView> {
-        self.wait(&format!("the end of {id}"), async || {
+        wait_until(&format!("the end of {id}"), async || {
             let list = self
                 .api()
                 .await?
@@ -190,7 +189,7 @@ impl TestCluster {
     }
 
     pub async fn wait_running(&self, name: &str) -> anyhow::Result<VmView> {
-        self.wait(&format!("{name} running"), async || {
+        wait_until(&format!("{name} running"), async || {
             let vm = self.vm(name).await?;
             Ok((vm.state() == VmState::Running).then_some(vm))
         })
@@ -214,13 +213,12 @@ impl TestCluster {
             .vms;
         list.into_iter()
             .next()
-            .inspect(report_guest_errors)
             .with_context(|| format!("{node} knows no machine {vm}"))
     }
 
     /// Waits until `node` itself reports the VM as frozen.
     pub async fn wait_frozen(&self, vm: &str, node: &str) -> anyhow::Result<VmView> {
-        self.wait(&format!("{vm} frozen on {node}"), async || {
+        wait_until(&format!("{vm} frozen on {node}"), async || {
             let seen = self.seen_by(vm, node).await?;
             Ok((seen.state() == VmState::Frozen).then_some(seen))
         })
@@ -230,28 +228,34 @@ impl TestCluster {
     /// Waits until the guest has verified more memory and flushed more blocks. Fails if it reports an error.
     pub async fn wait_progress(&self, name: &str) -> anyhow::Result<GuestView> {
         let mut first: Option<GuestView> = None;
-        let guest = self
-            .wait(&format!("progress of {name}'s guest"), async || {
-                let vm = self.vm(name).await?;
-                let Some(guest) = vm.guest else {
-                    return Ok(None);
-                };
-                if guest.errors > 0 {
-                    return Ok(Some(guest));
-                }
-                let base = first.get_or_insert_with(|| guest.clone());
-                // A restarted guest counts from the beginning again.
-                if guest.steps < base.steps {
-                    *base = guest.clone();
-                }
-                let flushed = vm.disks.is_empty() || guest.flushed > base.flushed;
-                let went_on =
-                    guest.steps > base.steps && guest.memory_checks > base.memory_checks && flushed;
-                Ok(went_on.then_some(guest))
-            })
-            .await?;
-        ensure_data!(guest.errors == 0, "{name}'s guest reports: {}", guest.error);
+        let guest = wait_until(&format!("progress of {name}'s guest"), async || {
+            let vm = self.vm(name).await?;
+            let Some(guest) = vm.guest else {
+                return Ok(None);
+            };
+            if guest.errors > 0 {
+                return Ok(Some(guest));
+            }
+            let base = first.get_or_insert_with(|| guest.clone());
+            // A restarted guest counts from the beginning again.
+            if guest.steps < base.steps {
+                *base = guest.clone();
+            }
+            let flushed = vm.disks.is_empty() || guest.flushed > base.flushed;
+            let went_on =
+                guest.steps > base.steps && guest.memory_checks > base.memory_checks && flushed;
+            Ok(went_on.then_some(guest))
+        })
+        .await?;
+        ensure!(guest.errors == 0, "{name}'s guest reports: {}", guest.error);
         Ok(guest)
+    }
+
+    /// Waits until the guest flushes another block. This needs no daemon.
+    pub async fn wait_flush(&self, vm: &str) -> anyhow::Result<()> {
+        let before = self.witness(vm)?;
+        let has_flushed = async || Ok((self.witness(vm)? > before).then_some(()));
+        wait_until(&format!("a flush of {vm}"), has_flushed).await
     }
 
     /// Stops a VM and waits until it has stopped.
@@ -263,7 +267,7 @@ impl TestCluster {
             timeout_s: None,
         };
         self.api().await?.api.vm_stop(request).await?;
-        self.wait(&format!("{name} stopped"), async || {
+        wait_until(&format!("{name} stopped"), async || {
             Ok((self.vm(name).await?.state() == VmState::Stopped).then_some(()))
         })
         .await
@@ -278,11 +282,5 @@ impl TestCluster {
         };
         self.api().await?.api.vm_start(request).await?;
         self.wait_running(name).await
-    }
-}
-
-fn report_guest_errors(vm: &VmView) {
-    if let Some(guest) = vm.guest.as_ref().filter(|guest| guest.errors > 0) {
-        report::print_wrong_data(format!("{}'s guest reports: {}", vm.name, guest.error));
     }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use host_util::testing::{by_tier, wait_until};
 use proto::admin::{
     MigrationListRequest, MigrationState, MigrationView, NodeState, Settings, SettingsSetRequest,
     VmMigrateRequest, VmState, VmView,
@@ -18,7 +19,7 @@ use proto::admin::{
 use vmm::builtin::devices::selfcheck::witness::{self, WitnessEvent};
 
 use super::{Outcome, Point, Profile, Role, Row};
-use crate::cluster::{Setup, TestCluster, TestVm};
+use crate::cluster::{Leases, Setup, TestCluster, TestVm};
 use crate::counter::{self, counted, counts_beyond};
 
 const VM: &str = "vm-a";
@@ -114,9 +115,14 @@ impl Runner {
         profile: Profile,
         transport: Option<&str>,
     ) -> anyhow::Result<Runner> {
+        let leases = if profile.restarts_daemon {
+            Leases::Short
+        } else {
+            Leases::Fast
+        };
         let setup = Setup {
-            fast: !profile.default_leases,
-            ..Setup::default()
+            relay: true,
+            ..Setup::new(3, leases)
         };
         let cluster = TestCluster::start(setup).await?;
         // Repeated kills must not quarantine a node or hold the VM.
@@ -186,8 +192,9 @@ impl Runner {
             let log = std::io::read_to_string(log)?;
             ensure!(!has_run_by_itself(&log), "{log}");
         }
+        // Only the long tier has the host to itself.
         ensure!(
-            delay <= row.delay.at_most(),
+            by_tier(true, delay <= row.delay.at_most()),
             "{outcome:?}, but decided only after {delay:.1?}: later than {:?} allows",
             row.delay
         );
@@ -208,31 +215,29 @@ impl Runner {
             }
         }
         // A restarted node may still be catching up with the log.
-        self.cluster
-            .wait("every node knowing where the machine runs", async || {
-                let mut seen = BTreeSet::new();
-                for node in &self.cluster.local.nodes {
-                    let Ok(vm) = self.cluster.seen_by(VM, &node.name).await else {
-                        return Ok(None);
-                    };
-                    let runs = vm.state() == VmState::Running;
-                    seen.insert((vm.node, vm.token, runs));
-                }
-                let agreed = seen.len() == 1 && seen.iter().all(|(_, _, runs)| *runs);
-                Ok(agreed.then_some(()))
-            })
-            .await?;
-        self.cluster
-            .wait("every node up", async || {
-                let nodes = self.cluster.nodes().await?;
-                let up = nodes
-                    .iter()
-                    .filter(|node| node.state() == NodeState::Up)
-                    .count();
-                let led = nodes.iter().any(|node| node.leader);
-                Ok((up == self.cluster.local.nodes.len() && led).then_some(()))
-            })
-            .await
+        wait_until("every node knowing where the machine runs", async || {
+            let mut seen = BTreeSet::new();
+            for node in &self.cluster.local.nodes {
+                let Ok(vm) = self.cluster.seen_by(VM, &node.name).await else {
+                    return Ok(None);
+                };
+                let runs = vm.state() == VmState::Running;
+                seen.insert((vm.node, vm.token, runs));
+            }
+            let agreed = seen.len() == 1 && seen.iter().all(|(_, _, runs)| *runs);
+            Ok(agreed.then_some(()))
+        })
+        .await?;
+        wait_until("every node up", async || {
+            let nodes = self.cluster.nodes().await?;
+            let up = nodes
+                .iter()
+                .filter(|node| node.state() == NodeState::Up)
+                .count();
+            let led = nodes.iter().any(|node| node.leader);
+            Ok((up == self.cluster.local.nodes.len() && led).then_some(()))
+        })
+        .await
     }
 
     /// Returns the source, destination and third node so that the leader has the given role. May migrate the VM.
@@ -323,12 +328,11 @@ impl RowRun<'_> {
         let begun = reply.into_inner().migration;
         self.migration = begun.context("the migration has no id")?.id;
         if slow {
-            self.cluster
-                .wait("memory on its way", async || {
-                    let view = self.view().await?;
-                    Ok((view.sent_bytes > slow_bytes_s / UNDER_WAY_DIVISOR).then_some(()))
-                })
-                .await?;
+            wait_until("memory on its way", async || {
+                let view = self.view().await?;
+                Ok((view.sent_bytes > slow_bytes_s / UNDER_WAY_DIVISOR).then_some(()))
+            })
+            .await?;
         }
         for &(role, name) in first {
             self.reached(role, name).await?;
@@ -359,15 +363,14 @@ impl RowRun<'_> {
             .iter()
             .find(|held| (held.0, held.1) == (role, name));
         let before = &known.context("the row does not arm it")?.2;
-        self.cluster
-            .wait(&format!("{role:?} held at {name}"), async || {
-                let now = self.holds(role, name)?;
-                let again = now
-                    .iter()
-                    .any(|(log, count)| count > before.get(log).unwrap_or(&0));
-                Ok(again.then_some(()))
-            })
-            .await
+        wait_until(&format!("{role:?} held at {name}"), async || {
+            let now = self.holds(role, name)?;
+            let again = now
+                .iter()
+                .any(|(log, count)| count > before.get(log).unwrap_or(&0));
+            Ok(again.then_some(()))
+        })
+        .await
     }
 
     async fn view(&self) -> anyhow::Result<MigrationView> {

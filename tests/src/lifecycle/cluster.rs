@@ -6,10 +6,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, processes_of};
+use host_util::testing::wait_until_blocking;
 use host_util::{clock, failpoint};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -105,7 +105,17 @@ impl Cluster {
         }
         // An automatic migration would make the next step's refusals unpredictable.
         client.query("cluster set balance_auto=false")?;
-        runtime.block_on(crate::cluster::turn_off_trash(&local))?;
+        let request = proto::admin::SettingsSetRequest {
+            change: crate::bad_input::change(),
+            // The checks count files. An older release ignores this setting.
+            settings: Some(proto::admin::Settings {
+                trash_retention_s: Some(0),
+                ..Default::default()
+            }),
+        };
+        runtime.block_on(async {
+            anyhow::Ok(local.connect_any().await?.api.settings_set(request).await?)
+        })?;
         for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
             runtime.spawn(async move {
                 if let Ok(mut signals) = signal(kind) {
@@ -376,10 +386,9 @@ pub(super) fn kill(pid: i32) {
     // A listing of the threads can end early while they exit, so this reads their count.
     let has_exited =
         |status: String| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while Instant::now() < deadline
-        && fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !has_exited(status))
-    {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    // This also runs in `drop`, and a survivor shows in the next step.
+    let _ = wait_until_blocking("the process's exit", || {
+        let status = fs::read_to_string(format!("/proc/{pid}/status"));
+        Ok(status.ok().is_none_or(has_exited).then_some(()))
+    });
 }

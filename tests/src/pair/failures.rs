@@ -2,12 +2,13 @@
 
 use anyhow::{Context, ensure};
 use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::VmState;
 
 use super::{NAMES, Pair};
-use crate::cluster::{Setup, TestCluster, TestVm};
+use crate::cluster::{Leases, Setup, TestCluster, TestVm};
 
 const VM: &str = "vm-a";
 
@@ -60,9 +61,15 @@ pub const FAULTS: [Fault; 7] = [
 ///
 /// Runs rows of a step's index and a fault, on clusters of `nodes` nodes.
 pub async fn play(nodes: u8, is_shared: bool, rows: &[(usize, Fault)]) -> anyhow::Result<()> {
+    // A standalone host is never declared lost.
+    let leases = if nodes == 1 {
+        Leases::Long
+    } else {
+        Leases::Fast
+    };
     let setup = Setup {
-        nodes,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(nodes, leases)
     };
     let mut pair = Pair::start(setup, "").await?;
     let outcome = play_all(&mut pair, is_shared, rows).await;
@@ -105,7 +112,7 @@ async fn play_all(pair: &mut Pair, is_shared: bool, rows: &[(usize, Fault)]) -> 
         let after = pair.0[now].wait_progress(VM).await?;
         let has_continued =
             after.found_at_boot == before.found_at_boot && after.flushed >= before.flushed;
-        crate::ensure_data!(
+        ensure!(
             has_continued || after.found_at_boot >= before.flushed,
             "{title}: flushed blocks were lost"
         );
@@ -159,13 +166,12 @@ async fn play_row(
     let to = NAMES[1 - from];
     let line =
         format!("--no-wait migrate {VM} --to-cluster {to} --to {destination} --with-storage");
-    pair.0[from]
-        .wait("the move's start", async || {
-            pair.0[from].does(&line).await.map(Some)
-        })
-        .await?;
+    wait_until("the move's start", async || {
+        pair.0[from].does(&line).await.map(Some)
+    })
+    .await?;
     let is_held = async || Ok((times_held(held, failpoint) > before).then_some(()));
-    held.wait(failpoint, is_held).await?;
+    wait_until(failpoint, is_held).await?;
     let mut killed = None;
     match fault {
         Fault::Monitor(side) => kill_monitors(&pair.0[at(side)], node(side))?,
@@ -189,7 +195,7 @@ async fn play_row(
             let open = source.does("migration list").await?;
             Ok((open.contains("waiting for") || !open.contains(VM)).then_some(()))
         };
-        source.wait("the source's reaction", has_noticed).await?;
+        wait_until("the source's reaction", has_noticed).await?;
         pair.heal();
     }
     // A killed monitor's VM still counts as running until its node has noticed.

@@ -6,14 +6,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec};
 use storage_disk::snapshot::SnapshotWriter;
 use storage_disk::watched::WatchedDisk;
 use tokio::process::Command;
 use vmm::disk_server::{DiskThread, RequestGate, for_qemu, socket_pair};
-
-use crate::cluster::PATIENCE;
 
 /// The NBD server on standard input.
 pub const BY_NBD: &str = r#"json:{"file":{"driver":"nbd","server":{"type":"fd","str":"0"}}}"#;

@@ -1,46 +1,17 @@
 //! A planned stop of `clusterd` extends its monitors' lease deadlines. These tests check that the extension ends with
 //! the absence, so that a later failure cannot leave two copies of a VM running.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, bail, ensure};
-use nix::sys::signal::Signal;
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::{NodeListRequest, NodeState, NodeView};
-use proto::monitor::monitor_client::MonitorClient;
-use proto::monitor::{DescribeRequest, MonitorStatus, Phase};
-use tests::cluster::faults::kill;
-use tests::cluster::{PATIENCE, Setup, TestCluster, TestVm};
+use proto::monitor::Phase;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-const DESCRIBE: Duration = Duration::from_secs(2);
-
-/// Queries a node's monitors directly, on their control sockets.
-async fn monitors(node: &Path) -> Vec<MonitorStatus> {
-    let mut statuses = Vec::new();
-    let Ok(folders) = std::fs::read_dir(node.join("vms")) else {
-        return statuses;
-    };
-    for folder in folders.flatten() {
-        let socket = folder.path().join("ctl");
-        if !socket.exists() {
-            continue;
-        }
-        let mut client = MonitorClient::new(proto::unix::channel(socket));
-        let asked = tokio::time::timeout(DESCRIBE, client.describe(DescribeRequest {})).await;
-        // An exited monitor's directory remains for a while.
-        if let Ok(Ok(status)) = asked {
-            statuses.push(status.into_inner());
-        }
-    }
-    statuses
-}
-
-async fn runs(node: &Path, vm: &str) -> bool {
-    let monitors = monitors(node).await;
-    let mut of_vm = monitors.iter().filter(|status| status.vm_name == vm);
-    of_vm.any(|status| status.phase() == Phase::Running)
+async fn runs(cluster: &TestCluster, node: &str) -> anyhow::Result<bool> {
+    let monitors = cluster.monitors(node).await?;
+    Ok(monitors.iter().any(|it| it.phase() == Phase::Running))
 }
 
 /// Returns node `name` as node `by` sees it, because a stopped node cannot reply.
@@ -51,22 +22,9 @@ async fn node_by(cluster: &TestCluster, by: &str, name: &str) -> anyhow::Result<
     node.context("the node")
 }
 
-async fn wait_for_end(pid: i32) -> anyhow::Result<()> {
-    let begun = Instant::now();
-    loop {
-        match waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG))? {
-            WaitStatus::StillAlive if begun.elapsed() < PATIENCE => {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            WaitStatus::StillAlive => bail!("clusterd ({pid}) does not stop"),
-            _ => return Ok(()),
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::default()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let leader = cluster.leader().await?;
     let nodes = cluster.nodes().await?;
     let away = nodes.iter().find(|node| node.name != leader);
@@ -79,35 +37,26 @@ async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
     cluster.create_on(&machine, Some(&away)).await?;
 
     let at = cluster.local.index_of(&away)?;
-    let folders: Vec<_> = cluster
-        .local
-        .nodes
-        .iter()
-        .map(|node| node.folder.clone())
-        .collect();
-    let pid = cluster.local.nodes[at].pid;
-    kill(Pid::from_raw(pid), Signal::SIGTERM)?;
-    wait_for_end(pid).await?;
+    cluster.stop_daemon(&away).await?;
     let note = node_by(&cluster, &leader, &away).await?.note;
     ensure!(note.contains("planned absence"), "{note:?}");
     ensure!(
-        runs(&folders[at], "vm-a").await,
+        runs(&cluster, &away).await?,
         "a planned stop touches no guest"
     );
 
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the end of the absence", async || {
-            let node = node_by(&cluster, &leader, &away).await?;
-            Ok((node.state() == NodeState::Up && node.note.is_empty()).then_some(()))
-        })
-        .await?;
-    let ahead = monitors(&folders[at]).await;
+    wait_until("the end of the absence", async || {
+        let node = node_by(&cluster, &leader, &away).await?;
+        Ok((node.state() == NodeState::Up && node.note.is_empty()).then_some(()))
+    })
+    .await?;
+    let ahead = cluster.monitors(&away).await?;
     let now_ns = host_util::clock::boottime_ns();
     let ahead = ahead.iter().map(|status| status.lease_deadline_ns);
     let longest_ns = ahead.max().unwrap_or(0).saturating_sub(now_ns);
     ensure!(
-        longest_ns < 5_000_000_000,
+        longest_ns <= u64::from(Leases::Short.settings().freeze_ms) * 1_000_000,
         "a monitor may run for {} ms more, and its node says that the absence is over",
         longest_ns / 1_000_000
     );
@@ -115,27 +64,16 @@ async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
     kill(Pid::from_raw(pid), Signal::SIGSTOP)?;
 
     // Once another node runs the VM, the old monitor must not.
-    let begun = Instant::now();
-    let others = || folders.iter().enumerate().filter(|(other, _)| *other != at);
-    let moved = loop {
-        let mut elsewhere = false;
-        for (_, folder) in others() {
-            elsewhere |= runs(folder, "vm-a").await;
+    let runs_twice = wait_until("vm-a to run elsewhere", async || {
+        for node in nodes.iter().filter(|node| node.name != away) {
+            if runs(&cluster, &node.name).await? {
+                // Query the old monitor last: the new one keeps running, so two positive replies prove an overlap.
+                return Ok(Some(runs(&cluster, &away).await?));
+            }
         }
-        // Query the old monitor last: the new one keeps running, so two positive replies prove an overlap.
-        let here = runs(&folders[at], "vm-a").await;
-        ensure!(
-            !(elsewhere && here),
-            "vm-a runs on two nodes, {:?} after the stop",
-            begun.elapsed()
-        );
-        if elsewhere {
-            break begun.elapsed();
-        }
-        ensure!(begun.elapsed() < PATIENCE, "vm-a does not run elsewhere");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
-    println!("vm-a runs elsewhere {moved:?} after its node was gone");
+        Ok(None)
+    });
+    ensure!(!runs_twice.await?, "vm-a runs on two nodes");
     kill(Pid::from_raw(pid), Signal::SIGCONT)?;
     cluster.wait_progress("vm-a").await?;
     Ok(())
@@ -143,19 +81,16 @@ async fn no_second_copy_after_a_planned_restart() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_leader_is_not_shown_as_up() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let leader = cluster.leader().await?;
     let other = if leader == "n1" { "n2" } else { "n1" };
-    let pid = cluster.local.nodes[cluster.local.index_of(&leader)?].pid;
-    kill(Pid::from_raw(pid), Signal::SIGTERM)?;
-    wait_for_end(pid).await?;
+    cluster.stop_daemon(&leader).await?;
     // A node that is wrongly shown as up goes straight to `lost` when its absence ends.
-    let node = cluster
-        .wait("the stopped leader to be suspect", async || {
-            let node = node_by(&cluster, other, &leader).await?;
-            Ok((!node.leader && node.state() != NodeState::Up).then_some(node))
-        })
-        .await?;
+    let node = wait_until("the stopped leader to be suspect", async || {
+        let node = node_by(&cluster, other, &leader).await?;
+        Ok((!node.leader && node.state() != NodeState::Up).then_some(node))
+    })
+    .await?;
     ensure!(node.state() == NodeState::Suspect, "{node:?}");
     Ok(())
 }

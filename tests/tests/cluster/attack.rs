@@ -1,23 +1,16 @@
 //! Security tests of a real cluster: encryption on the wire, leaked secrets and stolen credentials.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context;
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeAddRequest, NodeState, TokenCreateRequest};
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HeartbeatRequest, ReadIndexRequest};
 use proto::tls::{self, Credentials, Expect};
 use tests::all_or_skip;
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::wire::{self, Tap};
-
-fn setup() -> Setup {
-    Setup {
-        relay: false,
-        ..Setup::default()
-    }
-}
 
 /// Whether Baton uses the port: for the API and peers, the embedded NFS server, or migrations.
 fn ours(port: u16) -> bool {
@@ -42,9 +35,7 @@ async fn everything_is_tls_13() -> anyhow::Result<()> {
     let tap = Tap::open(ours).context("cannot listen on the wire")?;
     let cluster = TestCluster::start(Setup {
         nfs_tls: true,
-        // Short leases can expire on a busy host, and nothing here waits for a failover.
-        fast: false,
-        ..setup()
+        ..Setup::nodes(3)
     })
     .await?;
     cluster.create(&TestVm::small("vm-a")).await?;
@@ -109,7 +100,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_secret_leaks_into_files_or_processes() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let mut secrets = vec![(
         "the administrator's token",
         cluster.local.token()?.secret.expose().to_owned(),
@@ -197,7 +188,7 @@ fn find(secrets: &[(&str, String)], content: &[u8], place: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stolen_disk_is_useless_after_node_removal() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let at = cluster.local.index_of("n3")?;
     let folder = cluster.local.nodes[at].folder.join("trust");
     let key = std::fs::read_to_string(folder.join("node.key"))?;
@@ -226,22 +217,20 @@ async fn stolen_disk_is_useless_after_node_removal() -> anyhow::Result<()> {
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     assert_ne!(thief.0, 1);
     cluster.local.kill_node(at);
-    cluster
-        .wait("n3 is lost", async || {
-            let nodes = cluster.nodes().await?;
-            Ok(nodes
-                .iter()
-                .any(|node| node.name == "n3" && node.state() == NodeState::Lost)
-                .then_some(()))
-        })
-        .await?;
+    wait_until("n3 is lost", async || {
+        let nodes = cluster.nodes().await?;
+        Ok(nodes
+            .iter()
+            .any(|node| node.name == "n3" && node.state() == NodeState::Lost)
+            .then_some(()))
+    })
+    .await?;
     let removed = cluster.ctl(&["node", "remove", "n3", "--yes"]).await?;
     assert_eq!(removed.code, 0, "{removed:?}");
-    let gone = tokio::time::timeout(Duration::from_secs(1), async {
-        while peer.read_index(ReadIndexRequest {}).await.is_ok() {}
-    });
-    gone.await.context("a removed node is still heard")?;
-    Ok(())
+    let is_refused = async || Ok(peer.read_index(ReadIndexRequest {}).await.err());
+    wait_until("the refusal of the removed node", is_refused)
+        .await
+        .map(drop)
 }
 
 /// Connects to `address` through TLS.

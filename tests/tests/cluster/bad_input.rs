@@ -159,7 +159,7 @@ fn spec() -> VmSpec {
 async fn invalid_vms_and_migrations_are_refused() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         memory_mib: 512,
-        ..Setup::default()
+        ..Setup::nodes(3)
     })
     .await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;

@@ -4,13 +4,12 @@ use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::VolumeAddRequest;
 use tests::bad_input::{change, ensure_undisturbed, refused};
 use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
 
 /// An NFS server on a small tmpfs, in user and mount namespaces so that it needs no root.
 struct SmallServer {
@@ -130,7 +129,7 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
     let output = cluster.ctl(&["volume", "add", "v", &garbled_url]).await?;
     refused("a garbled identity", &output, &[".baton-volume.json"])?;
     let kept = std::fs::read_to_string(foreign.path().join(".baton-volume.json"))?;
-    ensure_data!(
+    ensure!(
         kept == identity_text,
         "the other cluster's volume was changed"
     );
@@ -154,7 +153,7 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
     ensure!(output.code == 0, "{}", output.err);
     let output = cluster.ctl(&["vm", "delete", "taken", "--yes"]).await?;
     ensure!(output.code == 0, "{}", output.err);
-    ensure_data!(
+    ensure!(
         std::fs::read(&somebodys)? == b"mine",
         "somebody's file was changed"
     );
@@ -233,28 +232,17 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     cluster.wait_progress("writer").await?;
     server.fill()?;
     // The guest keeps writing new blocks of its sparse disk, so it soon stalls.
-    let stalled = cluster
-        .wait("the guest to wait for room", async || {
-            let flushed = async || -> anyhow::Result<u64> {
-                Ok(cluster
-                    .vm("writer")
-                    .await?
-                    .guest
-                    .context("no guest")?
-                    .flushed)
-            };
-            let first = flushed().await?;
-            tokio::time::sleep(Duration::from_millis(1_500)).await;
-            let second = flushed().await?;
-            Ok((first == second).then_some(second))
-        })
-        .await?;
+    wait_until("the guest to wait for room", async || {
+        let why = cluster.does("why vm/writer").await?;
+        Ok(why.contains("small is full").then_some(()))
+    })
+    .await?;
     let told = cluster.vm("writer").await?.guest.context("no guest")?;
-    ensure_data!(told.errors == 0, "the guest saw an error: {}", told.error);
+    ensure!(told.errors == 0, "the guest saw an error: {}", told.error);
     server.make_room()?;
     let guest = cluster.wait_progress("writer").await?;
     ensure!(
-        guest.flushed > stalled && guest.found_at_boot == 0,
+        guest.flushed > told.flushed && guest.found_at_boot == 0,
         "{guest:?}"
     );
     // A disk on a full volume can still be claimed for a new token, and keeps its flushed blocks.
@@ -269,7 +257,7 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
     );
     server.make_room()?;
     let after = cluster.wait_progress("writer").await?;
-    ensure_data!(
+    ensure!(
         after.found_at_boot >= guest.flushed && after.errors == 0,
         "{guest:?} became {after:?}"
     );

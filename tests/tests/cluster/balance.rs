@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{
     BalancePlan, BalanceRunRequest, BalanceStatusRequest, MigrationListRequest, MigrationState,
     MigrationView, NodeState, VmView, WhyRequest,
@@ -14,34 +15,22 @@ const NODE_MIB: u64 = 400;
 const HOT: &str = "n1";
 const SMALL: [&str; 3] = ["vm-a", "vm-b", "vm-c"];
 
-/// Runs a command that must succeed.
-async fn done(cluster: &TestCluster, arguments: &[&str]) -> anyhow::Result<String> {
-    let output = cluster.ctl(arguments).await?;
-    ensure!(
-        output.code == 0,
-        "clusterctl {arguments:?}: {} {}",
-        output.out,
-        output.err
-    );
-    Ok(output.out)
-}
-
 /// Starts a cluster in which only `n1` accepts VMs, until `release` is called.
 async fn only_n1_takes_machines() -> anyhow::Result<TestCluster> {
     let cluster = TestCluster::start(Setup {
         memory_mib: NODE_MIB,
-        ..Setup::default()
+        ..Setup::nodes(3)
     })
     .await?;
     for node in ["n2", "n3"] {
-        done(&cluster, &["drain", node, "--yes"]).await?;
+        cluster.does(&format!("drain {node} --yes")).await?;
     }
     Ok(cluster)
 }
 
 async fn release(cluster: &TestCluster) -> anyhow::Result<()> {
     for node in ["n2", "n3"] {
-        done(cluster, &["uncordon", node]).await?;
+        cluster.does(&format!("uncordon {node}")).await?;
     }
     Ok(())
 }
@@ -110,11 +99,10 @@ async fn on_the_hot_node(cluster: &TestCluster) -> anyhow::Result<Vec<VmView>> {
 
 /// Waits for a migration, and checks that its guest did not reboot.
 async fn wait_live_migration(cluster: &TestCluster) -> anyhow::Result<MigrationView> {
-    let id = cluster
-        .wait("a migration", async || {
-            Ok(migrations(cluster).await?.pop().map(|view| view.id))
-        })
-        .await?;
+    let id = wait_until("a migration", async || {
+        Ok(migrations(cluster).await?.pop().map(|view| view.id))
+    })
+    .await?;
     let end = cluster.wait_migration(&id).await?;
     ensure!(
         end.state() == MigrationState::CutOver,
@@ -153,7 +141,7 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
             planned.why
         );
     }
-    let printed = done(&cluster, &["balance", "run", "--dry-run"]).await?;
+    let printed = cluster.does("balance run --dry-run").await?;
     ensure!(
         printed.contains(&format!("{HOT} → "))
             && printed.contains("busier")
@@ -170,7 +158,7 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
         "a dry run moved something"
     );
 
-    let printed = done(&cluster, &["balance", "run"]).await?;
+    let printed = cluster.does("balance run").await?;
     ensure!(printed.contains("clusterctl migration list"), "{printed}");
     let end = wait_live_migration(&cluster).await?;
     ensure!(end.from == HOT && end.cause.contains("balance"), "{end:?}");
@@ -190,7 +178,7 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
         .find(|event| event.rule.starts_with("balance:"))
         .context("no event names the balancer's rule")?;
     ensure!(reason.inputs.contains_key("source before"), "{reason:?}");
-    let printed = done(&cluster, &["why", &format!("vm/{}", end.vm)]).await?;
+    let printed = cluster.does(&format!("why vm/{}", end.vm)).await?;
     ensure!(
         printed.contains("the benefit outweighs the cost"),
         "{printed}"
@@ -205,11 +193,11 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
 async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         memory_mib: NODE_MIB,
-        ..Setup::default()
+        ..Setup::nodes(3)
     })
     .await?;
     // With n1 drained, the large VMs fill the other nodes. Afterwards only n1 has capacity.
-    done(&cluster, &["drain", HOT, "--yes"]).await?;
+    cluster.does(&format!("drain {HOT} --yes")).await?;
     for name in ["big-1", "big-2"] {
         let big = TestVm {
             memory_mib: 300,
@@ -217,7 +205,7 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
         };
         cluster.create(&big).await?;
     }
-    done(&cluster, &["uncordon", HOT]).await?;
+    cluster.does(&format!("uncordon {HOT}")).await?;
     for name in SMALL {
         let vm = cluster.create(&TestVm::small(name)).await?;
         ensure!(vm.node == HOT, "{name} is on {}", vm.node);
@@ -234,7 +222,7 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
             "{left:?}"
         );
     }
-    let printed = done(&cluster, &["balance", "status"]).await?;
+    let printed = cluster.does("balance status").await?;
     ensure!(
         printed.contains("n1 is over 80 %") && printed.contains("Not moved"),
         "{printed}"
@@ -247,7 +235,9 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
         cluster.stop(name).await?;
     }
     for name in ["vm-b", "vm-c"] {
-        done(&cluster, &["vm", "set", name, "--auto-migrate", "false"]).await?;
+        cluster
+            .does(&format!("vm set {name} --auto-migrate false"))
+            .await?;
     }
     for to in [emptied.as_str(), HOT] {
         let end = cluster.migrate("vm-a", to).await?;
@@ -263,7 +253,7 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
         "{:?}",
         plan.left_alone
     );
-    done(&cluster, &["cluster", "set", "balance_cooldown_s=0"]).await?;
+    cluster.does("cluster set balance_cooldown_s=0").await?;
     let plan = balance(&cluster, true).await?;
     ensure!(
         plan.moves.len() == 1 && plan.moves[0].vm == "vm-a",
@@ -276,7 +266,7 @@ async fn balancing_respects_capacity_and_cooldown() -> anyhow::Result<()> {
 async fn automatic_mode_migrates_each_vm_once() -> anyhow::Result<()> {
     let cluster = overloaded().await?;
     ensure!(status(&cluster).await?.automatic);
-    done(&cluster, &["cluster", "set", "balance_hold_s=1"]).await?;
+    cluster.does("cluster set balance_hold_s=1").await?;
     let end = wait_live_migration(&cluster).await?;
     ensure!(
         end.from == HOT && end.cause.contains("balance") && end.actor == "controller/balance",
@@ -284,12 +274,11 @@ async fn automatic_mode_migrates_each_vm_once() -> anyhow::Result<()> {
     );
     // Three hold times, in which no VM moves a second time.
     let until = Instant::now() + Duration::from_secs(3);
-    cluster
-        .wait("three quiet intervals", async || {
-            ensure!(on_the_hot_node(&cluster).await?.len() < 3);
-            Ok((Instant::now() > until).then_some(()))
-        })
-        .await?;
+    wait_until("three quiet intervals", async || {
+        ensure!(on_the_hot_node(&cluster).await?.len() < 3);
+        Ok((Instant::now() > until).then_some(()))
+    })
+    .await?;
     let all = migrations(&cluster).await?;
     let moved: std::collections::BTreeSet<_> = all.iter().map(|view| &view.vm).collect();
     ensure!(moved.len() == all.len(), "{all:?}");
@@ -298,15 +287,15 @@ async fn automatic_mode_migrates_each_vm_once() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let mut drained = String::new();
     for name in ["vm-a", "vm-b"] {
         drained = cluster.create(&TestVm::small(name)).await?.node;
     }
-    done(&cluster, &["drain", &drained, "--yes"]).await?;
+    cluster.does(&format!("drain {drained} --yes")).await?;
     ensure!(cluster.vm("vm-b").await?.node != drained);
     let moved = migrations(&cluster).await?.len();
-    done(&cluster, &["uncordon", &drained]).await?;
+    cluster.does(&format!("uncordon {drained}")).await?;
     let node = |nodes: Vec<proto::admin::NodeView>| {
         nodes
             .into_iter()
@@ -331,11 +320,11 @@ async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_prediction_uses_a_link_test() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let node = cluster.create(&TestVm::small("vm-a")).await?.node;
     let is_tested = async || {
-        let plan = done(&cluster, &["drain", &node, "--dry-run"]).await?;
+        let plan = cluster.does(&format!("drain {node} --dry-run")).await?;
         Ok(plan.contains("a link test reached").then_some(()))
     };
-    cluster.wait("the link test", is_tested).await
+    wait_until("the link test", is_tested).await
 }

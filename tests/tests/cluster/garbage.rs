@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeState, VmMigrateRequest};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 use tests::bad_input::{change, ensure_undisturbed};
 use tests::cluster::{Setup, TestCluster, TestVm};
 use tokio::io::AsyncWriteExt;
@@ -43,7 +46,8 @@ fn garbage() -> Vec<Vec<u8>> {
     // A DATA frame with the first 3 bytes of a 4 GiB message.
     call.extend([0, 0, 8, 0, 0, 0, 0, 0, 1]);
     call.extend([0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]);
-    let noise: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();
+    let mut noise = vec![0; 64 << 10];
+    StdRng::seed_from_u64(1).fill_bytes(&mut noise);
     let mut frame_header = [preface.as_slice(), &settings].concat();
     frame_header.extend([0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]);
     frame_header.extend(&noise[..4096]);
@@ -132,7 +136,7 @@ const GROWTH_KIB_MAX: u64 = 96 << 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_on_any_port_is_harmless() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let mut folders: Vec<PathBuf> = cluster
         .local
@@ -183,18 +187,17 @@ async fn garbage_on_any_port_is_harmless() -> anyhow::Result<()> {
     let reply = cluster.api().await?.api.vm_migrate(request).await?;
     let id = reply.into_inner().migration.context("no id")?.id;
     let (first, last) = clusterctl::local::MIGRATION_PORTS;
-    let ports = cluster
-        .wait("a migration port", async || {
-            let mut listening = Vec::new();
-            for port in first..=last {
-                let address = SocketAddr::new(to.address.ip(), port);
-                if TcpStream::connect(address).await.is_ok() {
-                    listening.push(address);
-                }
+    let ports = wait_until("a migration port", async || {
+        let mut listening = Vec::new();
+        for port in first..=last {
+            let address = SocketAddr::new(to.address.ip(), port);
+            if TcpStream::connect(address).await.is_ok() {
+                listening.push(address);
             }
-            Ok((!listening.is_empty()).then_some(listening))
-        })
-        .await?;
+        }
+        Ok((!listening.is_empty()).then_some(listening))
+    })
+    .await?;
     for address in ports {
         open.extend(send_garbage(address).await);
     }

@@ -4,21 +4,17 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{
-    DrainState, GuestView, MigrationState, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
+    DrainState, MigrationState, NodeDrainRequest, NodeDrainStatusRequest, NodeState,
     NodeUncordonRequest, VmCreateRequest, VmListRequest, VmState,
 };
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
-
-fn change() -> Option<proto::admin::Change> {
-    Some(clusterctl::client::change(None, "test"))
-}
+use tests::bad_input::{change, ensure_undisturbed};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let mut vm = cluster.create(&TestVm::small("vm-a")).await?;
     let mut token = vm.token;
     for round in 0..4 {
@@ -58,7 +54,7 @@ async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
     let promised = cluster.witness("vm-a")?;
     cluster.start_vm("vm-a").await?;
     let guest = cluster.wait_progress("vm-a").await?;
-    ensure_data!(
+    ensure!(
         guest.found_at_boot >= promised,
         "promised {promised}, found {}",
         guest.found_at_boot
@@ -68,7 +64,7 @@ async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     for name in ["vm-a", "vm-b", "vm-c"] {
         cluster.create(&TestVm::small(name)).await?;
     }
@@ -96,18 +92,17 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
             ..Default::default()
         })
         .await?;
-    let status = cluster
-        .wait("the end of the drain", async || {
-            let status = cluster
-                .api()
-                .await?
-                .api
-                .node_drain_status(NodeDrainStatusRequest { node: node.clone() })
-                .await?
-                .into_inner();
-            Ok((status.state() != DrainState::Draining).then_some(status))
-        })
-        .await?;
+    let status = wait_until("the end of the drain", async || {
+        let status = cluster
+            .api()
+            .await?
+            .api
+            .node_drain_status(NodeDrainStatusRequest { node: node.clone() })
+            .await?
+            .into_inner();
+        Ok((status.state() != DrainState::Draining).then_some(status))
+    })
+    .await?;
     ensure!(status.state() == DrainState::Drained, "{status:?}");
     for name in ["vm-a", "vm-b", "vm-c"] {
         let vm = cluster.wait_running(name).await?;
@@ -124,16 +119,15 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
             failback: true,
         })
         .await?;
-    cluster
-        .wait("the way home", async || {
-            let vm = cluster.vm("vm-a").await?;
-            Ok((vm.node == node && vm.state() == VmState::Running).then_some(()))
-        })
-        .await
+    wait_until("the way home", async || {
+        let vm = cluster.vm("vm-a").await?;
+        Ok((vm.node == node && vm.state() == VmState::Running).then_some(()))
+    })
+    .await
 }
 
 async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::default()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     cluster.create(&TestVm::small("vm-a")).await?;
     let leader = cluster.leader().await?;
     let victim = if leader_dies {
@@ -155,22 +149,21 @@ async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
     let killed = Instant::now();
     cluster.local.kill_node(at);
     let promised = cluster.witness("vm-a")?;
-    let vm = cluster
-        .wait("a restart elsewhere", async || {
-            let vm = cluster.vm("vm-a").await?;
-            Ok(
-                (vm.node != victim && vm.state() == VmState::Running && vm.guest.is_some())
-                    .then_some(vm),
-            )
-        })
-        .await?;
+    let vm = wait_until("a restart elsewhere", async || {
+        let vm = cluster.vm("vm-a").await?;
+        Ok(
+            (vm.node != victim && vm.state() == VmState::Running && vm.guest.is_some())
+                .then_some(vm),
+        )
+    })
+    .await?;
     println!(
         "failover ({}): running again after {:?}",
         if leader_dies { "leader" } else { "follower" },
         killed.elapsed()
     );
     let guest = cluster.wait_progress("vm-a").await?;
-    ensure_data!(
+    ensure!(
         guest.found_at_boot >= promised,
         "promised {promised}, found {} on {}",
         guest.found_at_boot,
@@ -178,16 +171,15 @@ async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
     );
     // The restarted node must not disturb the VM that it used to own.
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the node's return", async || {
-            Ok(cluster
-                .nodes()
-                .await?
-                .into_iter()
-                .find(|node| node.name == victim && node.state() == NodeState::Up)
-                .map(|_| ()))
-        })
-        .await?;
+    wait_until("the node's return", async || {
+        Ok(cluster
+            .nodes()
+            .await?
+            .into_iter()
+            .find(|node| node.name == victim && node.state() == NodeState::Up)
+            .map(|_| ()))
+    })
+    .await?;
     cluster.wait_progress("vm-a").await?;
     Ok(())
 }
@@ -204,28 +196,18 @@ async fn dead_leader_fails_over_without_loss() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
-    // The link must heal between the freeze and the loss. The default gap of 1 s is too short for a busy host.
+    // The link must heal between the freeze and the loss, however busy the host is.
     let cluster = TestCluster::start(Setup {
-        fast: false,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     cluster
-        .does("cluster set lost_ms=30000 storage_leases=false")
+        .does("cluster set lost_ms=600000 storage_leases=false")
         .await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
     cluster.isolate(&vm.node, false);
-    cluster
-        .wait("the freeze", async || {
-            let mut api = cluster.api_of(&vm.node).await?;
-            let request = proto::admin::VmListRequest {
-                name: "vm-a".into(),
-                ..Default::default()
-            };
-            let vms = api.api.vm_list(request).await?.into_inner().vms;
-            Ok(vms.into_iter().find(|vm| vm.state() == VmState::Frozen))
-        })
-        .await?;
+    cluster.wait_frozen("vm-a", &vm.node).await?;
     cluster.relay.heal_all();
     let guest = cluster.wait_progress("vm-a").await?;
     ensure!(guest.found_at_boot == 0, "the guest was booted again");
@@ -241,7 +223,7 @@ async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
 /// Kills all daemons while clients write through every node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::default()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let mut acknowledged = BTreeSet::new();
     for round in 0..3 {
         let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
@@ -280,23 +262,22 @@ async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
             cluster.local.start_node(at)?;
         }
         // The queried node may lag briefly.
-        cluster
-            .wait("everything that was acknowledged", async || {
-                let all = VmListRequest::default();
-                let vms = cluster
-                    .api()
-                    .await?
-                    .api
-                    .vm_list(all)
-                    .await?
-                    .into_inner()
-                    .vms;
-                let there: BTreeSet<String> = vms.into_iter().map(|vm| vm.name).collect();
-                let lost: Vec<_> = acknowledged.difference(&there).collect();
-                ensure!(lost.is_empty(), "round {round}: {lost:?} are not there");
-                Ok(Some(()))
-            })
-            .await?;
+        wait_until("everything that was acknowledged", async || {
+            let all = VmListRequest::default();
+            let vms = cluster
+                .api()
+                .await?
+                .api
+                .vm_list(all)
+                .await?
+                .into_inner()
+                .vms;
+            let there: BTreeSet<String> = vms.into_iter().map(|vm| vm.name).collect();
+            let lost: Vec<_> = acknowledged.difference(&there).collect();
+            ensure!(lost.is_empty(), "round {round}: {lost:?} are not there");
+            Ok(Some(()))
+        })
+        .await?;
     }
     Ok(())
 }
@@ -304,92 +285,55 @@ async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
 /// A VM that is never started.
 const SPEC: &str = r#"{"vcpus": 1, "memory_mib": 64, "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 1}}, "disks": []}"#;
 
-/// Checks that the guest did not wait for the daemon. The limit is relative to the absence, because a busy host delays
-/// every guest occasionally.
-fn ensure_no_pause(guest: &GuestView, away: Duration) -> anyhow::Result<()> {
-    let gap = Duration::from_micros(guest.longest_gap_us);
-    ensure!(
-        gap < away / 4,
-        "a step took {gap:?}, the daemon was away for {away:?}"
-    );
-    Ok(())
+/// Keeps the VM's daemon away for at least `away`, and checks that the guest neither waits for it nor is paused.
+async fn outlasts_its_daemon(
+    cluster: &mut TestCluster,
+    stop: impl AsyncFnOnce(&mut TestCluster, &str) -> anyhow::Result<()>,
+    away: Duration,
+) -> anyhow::Result<()> {
+    let vm = cluster.create(&TestVm::small("vm-a")).await?;
+    let pauses = async |cluster: &TestCluster| {
+        let monitors = cluster.monitors(&vm.node).await?;
+        anyhow::Ok(monitors.first().context("no monitor")?.lease_expirations)
+    };
+    let before = pauses(cluster).await?;
+    stop(cluster, &vm.node).await?;
+    let (stopped, mut flushes) = (Instant::now(), 0);
+    // The first flush may have begun earlier.
+    while flushes < 2 || stopped.elapsed() < away {
+        cluster.wait_flush("vm-a").await?;
+        flushes += 1;
+    }
+    cluster
+        .local
+        .start_node(cluster.local.index_of(&vm.node)?)?;
+    wait_until("the daemon's return", async || {
+        let seen = cluster.seen_by("vm-a", &vm.node).await?;
+        Ok(seen
+            .guest
+            .as_ref()
+            .filter(|_| seen.state() == VmState::Running)
+            .map(drop))
+    })
+    .await?;
+    ensure!(pauses(cluster).await? == before, "the guest was paused");
+    ensure_undisturbed(cluster, &vm).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_daemon_touches_no_guest() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        fast: false,
-        ..Setup::default()
-    })
-    .await?;
-    let vm = cluster.create(&TestVm::small("vm-a")).await?;
-    let at = cluster.local.index_of(&vm.node)?;
-    cluster.local.kill_clusterd(at);
-    // The length of the absence is what is tested.
-    let away = Duration::from_secs(2);
-    tokio::time::sleep(away).await;
-    cluster.local.start_node(at)?;
-    cluster
-        .wait("the daemon's return", async || {
-            let mut api = cluster.api_of(&vm.node).await?;
-            let request = proto::admin::VmListRequest {
-                name: "vm-a".into(),
-                ..Default::default()
-            };
-            let vms = api.api.vm_list(request).await?.into_inner().vms;
-            Ok(vms
-                .into_iter()
-                .find(|vm| vm.state() == VmState::Running && vm.guest.is_some()))
-        })
-        .await?;
-    let guest = cluster.wait_progress("vm-a").await?;
-    ensure!(guest.found_at_boot == 0, "the guest was booted again");
-    ensure_no_pause(&guest, away)?;
-    ensure!(
-        cluster.vm("vm-a").await?.token == vm.token,
-        "the token moved"
-    );
-    Ok(())
+    let mut cluster = TestCluster::start(Setup::default()).await?;
+    let kill = async |cluster: &mut TestCluster, node: &str| {
+        cluster.local.kill_clusterd(cluster.local.index_of(node)?);
+        Ok(())
+    };
+    outlasts_its_daemon(&mut cluster, kill, Duration::ZERO).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planned_absence_touches_no_guest() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        fast: false,
-        ..Setup::default()
-    })
-    .await?;
-    let vm = cluster.create(&TestVm::small("vm-a")).await?;
-    let at = cluster.local.index_of(&vm.node)?;
-    let pid = nix::unistd::Pid::from_raw(cluster.local.nodes[at].pid);
-    kill(pid, nix::sys::signal::Signal::SIGTERM)?;
-    cluster
-        .wait("the daemon's end", async || {
-            let alive = nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG));
-            Ok((!matches!(alive, Ok(nix::sys::wait::WaitStatus::StillAlive))).then_some(()))
-        })
-        .await?;
-    // The length of the absence is what is tested.
-    let away = Duration::from_secs(20);
-    tokio::time::sleep(away).await;
-    cluster.local.start_node(at)?;
-    cluster
-        .wait("the daemon's return", async || {
-            let mut api = cluster.api_of(&vm.node).await?;
-            let request = proto::admin::VmListRequest {
-                name: "vm-a".into(),
-                ..Default::default()
-            };
-            let vms = api.api.vm_list(request).await?.into_inner().vms;
-            Ok(vms
-                .into_iter()
-                .find(|vm| vm.state() == VmState::Running && vm.guest.is_some()))
-        })
-        .await?;
-    let guest = cluster.wait_progress("vm-a").await?;
-    ensure!(guest.found_at_boot == 0, "the guest was booted again");
-    ensure_no_pause(&guest, away)?;
-    let now = cluster.vm("vm-a").await?;
-    ensure!(now.token == vm.token && now.node == vm.node, "it moved");
-    Ok(())
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let stop = async |cluster: &mut TestCluster, node: &str| cluster.stop_daemon(node).await;
+    let lost = Duration::from_millis(Leases::Short.settings().lost_ms.into());
+    outlasts_its_daemon(&mut cluster, stop, lost * 3 / 2).await
 }

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::MigrationState;
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::linux::{LinuxGuest, PROMPT, Status, Terminal};
 
 /// The worker's allowed pause beyond the reported downtime. Its pages must be mapped again, and with emulated kernel
@@ -20,10 +20,10 @@ async fn linux_guest_survives_live_migrations() -> anyhow::Result<()> {
         return Ok(());
     }
     let guest = LinuxGuest::find()?;
-    // Use the default leases, because an emulated boot occupies a CPU for a long time.
+
     let mut cluster = TestCluster::start(Setup {
-        fast: false,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     let outcome = scenario(&cluster, &guest).await;
@@ -51,11 +51,10 @@ async fn gives_memory_back(cluster: &TestCluster, terminal: &mut Terminal) -> an
     let smaller = "mount -t sysfs sysfs /proc/fs && echo 6 > /proc/fs/module/page_reporting/parameters/page_reporting_order";
     terminal.run(smaller).await?;
     terminal.run(uses).await?;
-    cluster
-        .wait("free memory given back", async || {
-            Ok((resident_mib()? + 4 <= before_mib).then_some(()))
-        })
-        .await?;
+    wait_until("free memory given back", async || {
+        Ok((resident_mib()? + 4 <= before_mib).then_some(()))
+    })
+    .await?;
     println!("{before_mib} MiB before, {} MiB after", resident_mib()?);
     Ok(())
 }
@@ -91,7 +90,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
         // The shell and its variables must have survived on the new monitor.
         terminal = Terminal::open(cluster, "linux-1").await?;
         let answer = terminal.run("echo $((kept+1))").await?;
-        ensure_data!(
+        ensure!(
             answer.contains("42"),
             "round {round}: the shell says `{answer}`"
         );

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
 use host_util::lock::MutexExt;
+use host_util::testing::wait_until;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -21,8 +22,7 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use proto::admin::{
     MigrationCancelRequest, MigrationState, MigrationView, NodeDrainRequest, VmMigrateRequest,
 };
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::scrape::{Figures, at, figures};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
@@ -62,17 +62,16 @@ async fn migrated(cluster: &TestCluster, vm: &str, to: &str) -> anyhow::Result<M
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     // Slack is the time left on a lease at its renewal, so the first grant has none.
-    let before = cluster
-        .wait("every node to have renewed its lease", async || {
-            let all = of_all(&cluster).await?;
-            let renewed = |figures: &Figures| figures.contains_key("clusterd_lease_slack_seconds");
-            Ok(all.values().all(renewed).then_some(all))
-        })
-        .await?;
+    let before = wait_until("every node to have renewed its lease", async || {
+        let all = of_all(&cluster).await?;
+        let renewed = |figures: &Figures| figures.contains_key("clusterd_lease_slack_seconds");
+        Ok(all.values().all(renewed).then_some(all))
+    })
+    .await?;
     for (node, figures) in &before {
         for series in [
             "clusterd_raft_term",
@@ -95,8 +94,8 @@ async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
         ensure!(at(figures, "clusterd_raft_commit_index") > 0.0);
         let left = at(figures, "clusterd_lease_left_seconds");
         ensure!(
-            left > 0.0 && left <= 2.0,
-            "{node}: {left} s of a lease of 2 s"
+            left > 0.0 && left <= 60.0,
+            "{node}: {left} s of a lease of 60 s"
         );
         ensure!(
             figures
@@ -158,20 +157,19 @@ async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
     ensure!(moved(&to, "clusterd_lease_held") > 0.5);
     ensure!(moved(&vm.node, "clusterd_lease_held") < -0.5);
     // Only a VM's owner exports its series, with exactly one phase.
-    cluster
-        .wait("the machine's series to follow it", async || {
-            let all = of_all(&cluster).await?;
-            let told = |node: &str| -> f64 {
-                all[node]
-                    .iter()
-                    .filter(|(series, _)| series.starts_with("clusterd_vm_info{"))
-                    .map(|(_, value)| value)
-                    .sum()
-            };
-            let gone = told(&vm.node) < 0.5;
-            Ok((gone && (told(&to) - 1.0).abs() < 0.5).then_some(()))
-        })
-        .await
+    wait_until("the machine's series to follow it", async || {
+        let all = of_all(&cluster).await?;
+        let told = |node: &str| -> f64 {
+            all[node]
+                .iter()
+                .filter(|(series, _)| series.starts_with("clusterd_vm_info{"))
+                .map(|(_, value)| value)
+                .sum()
+        };
+        let gone = told(&vm.node) < 0.5;
+        Ok((gone && (told(&to) - 1.0).abs() < 0.5).then_some(()))
+    })
+    .await
 }
 
 /// Receives spans over OTLP.
@@ -255,7 +253,7 @@ fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
     }
 }
 
-async fn traced_cluster() -> anyhow::Result<(TestCluster, Collector)> {
+async fn traced_cluster(setup: Setup) -> anyhow::Result<(TestCluster, Collector)> {
     let (collector, address) = Collector::listen().await?;
     let environment = [
         (ENDPOINT, format!("http://{address}")),
@@ -266,7 +264,7 @@ async fn traced_cluster() -> anyhow::Result<(TestCluster, Collector)> {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .collect(),
-        ..Setup::default()
+        ..setup
     })
     .await?;
     Ok((cluster, collector))
@@ -283,7 +281,7 @@ fn error(span: &Span) -> Option<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
-    let (mut cluster, collector) = traced_cluster().await?;
+    let (mut cluster, collector) = traced_cluster(Setup::new(3, Leases::Short)).await?;
     let from = cluster.create(&TestVm::small("vm-a")).await?.node;
     let to = other(&cluster, &from);
     let mut api = cluster.api().await?.api;
@@ -304,12 +302,11 @@ async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
         migration: id.clone(),
     })
     .await?;
-    let (root, _) = cluster
-        .wait(
-            "the migration's trace",
-            async || Ok(collector.trace_of(&id)),
-        )
-        .await?;
+    let (root, _) = wait_until(
+        "the migration's trace",
+        async || Ok(collector.trace_of(&id)),
+    )
+    .await?;
     ensure!(attributes(&root, ["vm", "from", "to"]) == ["vm-a", &from, &to]);
     ensure!(error(&root).is_some_and(|it| it.starts_with("cancelled by")));
 
@@ -319,29 +316,25 @@ async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
         ..Default::default()
     })
     .await?;
-    let (root, child) = cluster
-        .wait(
-            "the drain's trace",
-            async || Ok(collector.workflow("drain")),
-        )
-        .await?;
+    let (root, child) = wait_until(
+        "the drain's trace",
+        async || Ok(collector.workflow("drain")),
+    )
+    .await?;
     ensure!(attributes(&root, ["node"]) == [from.as_str()] && error(&root).is_none());
     let [id, vm, cause] = attributes(&child, ["migration", "vm", "cause"]);
     ensure!(child.name == "migrate VM" && vm == "vm-a" && cause == "drain");
-    let (linked, _) = cluster
-        .wait("the linked trace", async || Ok(collector.trace_of(&id)))
-        .await?;
+    let (linked, _) = wait_until("the linked trace", async || Ok(collector.trace_of(&id))).await?;
     ensure!(child.links.len() == 1 && child.links[0].span_id == linked.span_id);
 
     // The drained node takes no VM, so the third one restarts it.
     let lost = cluster.wait_running("vm-a").await?.node;
     let at = cluster.local.index_of(&lost)?;
     cluster.local.kill_node(at);
-    let (root, child) = cluster
-        .wait("the failover's trace", async || {
-            Ok(collector.workflow("failover"))
-        })
-        .await?;
+    let (root, child) = wait_until("the failover's trace", async || {
+        Ok(collector.workflow("failover"))
+    })
+    .await?;
     ensure!(attributes(&root, ["node", "cause"]) == [&lost, "lost"] && error(&root).is_none());
     let now_on = cluster.wait_running("vm-a").await?.node;
     ensure!(child.name == "restart VM" && attributes(&child, ["vm", "to"]) == ["vm-a", &now_on]);
@@ -350,24 +343,23 @@ async fn cancel_drain_and_failover_are_traced() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migration_is_one_trace_across_nodes() -> anyhow::Result<()> {
-    let (cluster, collector) = traced_cluster().await?;
+    let (cluster, collector) = traced_cluster(Setup::nodes(2)).await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
     let to = other(&cluster, &vm.node);
     let mut traces = BTreeMap::new();
     for (from, to) in [(&vm.node, &to), (&to, &vm.node)] {
         let end = migrated(&cluster, "vm-a", to).await?;
-        let (root, rest) = cluster
-            .wait("the whole trace", async || {
-                let trace = collector.trace_of(&end.id);
-                let whole = |rest: &Vec<Span>| {
-                    [from, to].iter().all(|node| {
-                        rest.iter()
-                            .any(|span| text(&span.attributes, "node").as_ref() == Some(*node))
-                    })
-                };
-                Ok(trace.filter(|(_, rest)| whole(rest)))
-            })
-            .await?;
+        let (root, rest) = wait_until("the whole trace", async || {
+            let trace = collector.trace_of(&end.id);
+            let whole = |rest: &Vec<Span>| {
+                [from, to].iter().all(|node| {
+                    rest.iter()
+                        .any(|span| text(&span.attributes, "node").as_ref() == Some(*node))
+                })
+            };
+            Ok(trace.filter(|(_, rest)| whole(rest)))
+        })
+        .await?;
         ensure!(
             root.trace_id.len() == 16 && root.parent_span_id.is_empty(),
             "{root:?}"
@@ -422,9 +414,7 @@ async fn migration_is_one_trace_across_nodes() -> anyhow::Result<()> {
         });
         Ok(found.then_some(()))
     };
-    cluster
-        .wait("a source monitor's span", find_monitor_span)
-        .await
+    wait_until("a source monitor's span", find_monitor_span).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -436,7 +426,7 @@ async fn no_default_collector_and_logs_are_json() -> anyhow::Result<()> {
     let usual = TcpListener::bind(DEFAULT_COLLECTOR).await;
     let cluster = TestCluster::start(Setup {
         environment: BTreeMap::from([("BATON_LOG_FORMAT".to_owned(), "json".to_owned())]),
-        ..Setup::default()
+        ..Setup::nodes(2)
     })
     .await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
@@ -446,16 +436,7 @@ async fn no_default_collector_and_logs_are_json() -> anyhow::Result<()> {
         // Stopping the daemons would flush any pending spans.
         Ok(listener) => {
             for node in &cluster.local.nodes {
-                let pid = nix::unistd::Pid::from_raw(node.pid);
-                kill(pid, nix::sys::signal::Signal::SIGTERM)?;
-                cluster
-                    .wait("a daemon's end", async || {
-                        let flags = Some(nix::sys::wait::WaitPidFlag::WNOHANG);
-                        let status = nix::sys::wait::waitpid(pid, flags);
-                        let lives = matches!(status, Ok(nix::sys::wait::WaitStatus::StillAlive));
-                        Ok((!lives).then_some(()))
-                    })
-                    .await?;
+                cluster.stop_daemon(&node.name).await?;
             }
             let came = tokio::time::timeout(Duration::from_millis(1), listener.accept()).await;
             ensure!(

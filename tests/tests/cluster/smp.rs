@@ -8,7 +8,7 @@ const MOVES: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let create = ["vm", "create", "vm-a", "--working-set", "32"];
     // Invalid specifications are refused before a monitor starts.
     for (wrong, words) in [
@@ -27,9 +27,8 @@ async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
     let mut vm = cluster.wait_running("vm-a").await?;
     cluster.wait_progress("vm-a").await?;
     for round in 0..MOVES {
-        let names = cluster.local.nodes.iter().map(|node| node.name.clone());
-        let others: Vec<String> = names.filter(|name| *name != vm.node).collect();
-        let end = cluster.migrate("vm-a", &others[round % 2]).await?;
+        let to = if vm.node == "n1" { "n2" } else { "n1" };
+        let end = cluster.migrate("vm-a", to).await?;
         ensure!(
             end.state() == MigrationState::CutOver,
             "round {round}: {} {}",
@@ -50,7 +49,7 @@ async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
         vm = cluster.vm("vm-a").await?;
     }
     let output = cluster.ctl(&["vm", "show", "vm-a"]).await?;
-    tests::ensure_data!(
+    ensure!(
         output.out.contains("4 vCPUs") && output.out.contains(" 0 errors,"),
         "{}",
         output.out

@@ -1,17 +1,18 @@
 //! The audit log says who changed what, who was refused, and who downloaded data.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use serde_json::{Value, json};
-use tests::cluster::TestCluster;
+use tests::cluster::{Setup, TestCluster};
 use tests::ctl::run_with;
 
+use super::followers;
 use super::operations::{json as query, text};
-use super::{followers, setup};
 
 /// Waits for the newest record of a call that passes the filter.
 async fn record(cluster: &TestCluster, filter: &str, method: &str) -> anyhow::Result<Value> {
     let what = format!("an audit record of {method}");
-    let found = cluster.wait(&what, async || {
+    let found = wait_until(&what, async || {
         let records = query(cluster, &format!("audit {filter}")).await?;
         let mut records = records.as_array().context("a list")?.iter();
         Ok(records.rfind(|it| it["method"] == method).cloned())
@@ -21,7 +22,7 @@ async fn record(cluster: &TestCluster, filter: &str, method: &str) -> anyhow::Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_refusals_and_downloads_are_audited() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let (_, followers) = followers(&cluster).await?;
     let server = cluster.address_of(&followers[0]).context("an address")?;
     let home = cluster.local.plan.folder.join("home").display().to_string();

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster};
-use tests::{counter, ensure_data};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
+use tests::counter;
 
 use super::operations::{json, text};
-use super::setup;
 
 const MIB: usize = 1 << 20;
 /// The guest writes only its second sector.
@@ -23,12 +23,12 @@ struct Site {
 
 impl Site {
     /// Starts a cluster with the image `base`: the counting guest, a hole and 2 MiB of data.
-    async fn start(test: &str, nodes: u8) -> anyhow::Result<Option<Site>> {
+    async fn start(test: &str, setup: Setup) -> anyhow::Result<Option<Site>> {
         if !counter::has_qemu() {
             host_util::skip!(test, "QEMU is not installed");
             return Ok(None);
         }
-        let cluster = TestCluster::start(Setup { nodes, ..setup() }).await?;
+        let cluster = TestCluster::start(setup).await?;
         let folder = &cluster.local.plan.folder;
         let mut expected = fs::read(counter::boot_disk(
             folder,
@@ -77,8 +77,8 @@ impl Site {
                 .is_none()
                 .then_some(()))
         };
-        self.cluster.wait("the fill", is_filled).await?;
-        ensure_data!(self.is_complete(vm).await?, "{vm} has other data");
+        wait_until("the fill", is_filled).await?;
+        ensure!(self.is_complete(vm).await?, "{vm} has other data");
         Ok(())
     }
 
@@ -87,15 +87,13 @@ impl Site {
             let files = self.cluster.does("volume files vol-a").await?;
             Ok((!files.contains(".fill") && !files.contains("image-base")).then_some(()))
         };
-        self.cluster
-            .wait("the deletion of the image and maps", are_gone)
-            .await
+        wait_until("the deletion of the image and maps", are_gone).await
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::Result<()> {
-    let Some(mut site) = Site::start("backed_disks", 3).await? else {
+    let Some(mut site) = Site::start("backed_disks", Setup::new(3, Leases::Short)).await? else {
         return Ok(());
     };
     site.arm("fill.before_step=hold")?;
@@ -111,7 +109,7 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
         let listed = cluster.does("operation list").await?;
         Ok(listed.contains("fill the disks of web").then_some(()))
     };
-    cluster.wait("the operation", is_listed).await?;
+    wait_until("the operation", is_listed).await?;
     let shown = cluster.does("vm show web").await?;
     ensure!(
         shown.contains("disk 0 is being filled from base"),
@@ -132,7 +130,7 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
         let node = cluster.vm("web").await?.node;
         Ok((!node.is_empty() && node != "n3").then_some(()))
     };
-    cluster.wait("the failover", has_failed_over).await?;
+    wait_until("the failover", has_failed_over).await?;
     cluster.wait_running("web").await?;
     site.counts("web").await?;
 
@@ -144,7 +142,7 @@ async fn vm_runs_before_its_disk_is_filled_and_the_fill_follows_it() -> anyhow::
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disks_of_stopped_vms_are_filled() -> anyhow::Result<()> {
-    let Some(site) = Site::start("backed_disks", 1).await? else {
+    let Some(site) = Site::start("backed_disks", Setup::default()).await? else {
         return Ok(());
     };
     // This holds only the fills of running VMs.
@@ -153,7 +151,7 @@ async fn disks_of_stopped_vms_are_filled() -> anyhow::Result<()> {
     let create = format!("vm create idle {CREATE} --no-start");
     cluster.does(&create).await?;
     ensure!(cluster.vm("idle").await?.image_disks.is_none());
-    ensure_data!(site.is_complete("idle").await?);
+    ensure!(site.is_complete("idle").await?);
 
     cluster.does(&format!("vm create web {CREATE}")).await?;
     cluster.does("-y image delete base").await?;
@@ -164,7 +162,7 @@ async fn disks_of_stopped_vms_are_filled() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
-    let Some(site) = Site::start("backed_disks", 1).await? else {
+    let Some(site) = Site::start("backed_disks", Setup::default()).await? else {
         return Ok(());
     };
     let cluster = &site.cluster;
@@ -175,7 +173,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
     cluster.start_vm("web").await?;
     site.counts("web").await?;
     cluster.does("vm clone web clone --no-start").await?;
-    ensure_data!(site.is_complete("clone").await?);
+    ensure!(site.is_complete("clone").await?);
     let backup = json(cluster, "vm backup web --to-volume vol-a").await?;
     let name = text(&backup, "name");
     cluster
@@ -183,7 +181,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
             "vm restore {name} --from-volume vol-a --name restored --no-start"
         ))
         .await?;
-    ensure_data!(site.is_complete("restored").await?);
+    ensure!(site.is_complete("restored").await?);
     ensure!(!site.is_complete("web").await?, "the image was copied");
 
     cluster.does("vm stop web --force").await?;
@@ -192,7 +190,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
     cluster.does("vm export web --run true").await?;
     let unlinked = cluster.ctl(&["vm", "unlink", "web"]).await?.ended(0)?;
     ensure!(unlinked.err.contains("much faster"), "{unlinked:?}");
-    ensure_data!(fs::read(site.file("web").await?)? == site.expected);
+    ensure!(fs::read(site.file("web").await?)? == site.expected);
     cluster.does("-y image delete base").await?;
     site.wait_until_backing_files_are_gone().await
 }
@@ -200,7 +198,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn linked_disk_survives_the_trash_and_is_flattened_by_a_live_move() -> anyhow::Result<()> {
-    let Some(site) = Site::start("backed_disks", 1).await? else {
+    let Some(site) = Site::start("backed_disks", Setup::default()).await? else {
         return Ok(());
     };
     let (cluster, folder) = (&site.cluster, tempfile::tempdir()?);

@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use tests::cluster::TestCluster;
-use tests::ensure_data;
+use host_util::testing::wait_until;
+use tests::cluster::{Setup, TestCluster};
 
 use super::backups::{back_up, one_node};
 use super::operations::{contents, json, stopped_vm, text};
-use super::setup;
 
 /// Creates a key file, and returns its path and the key's ID.
 async fn create_key(cluster: &TestCluster, file: &Path) -> anyhow::Result<(String, String)> {
@@ -93,7 +92,7 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
         .does(&format!("{restore} --key-file {old_key}"))
         .await?;
     for vm in ["a", "b", "c"] {
-        ensure_data!(contents(&cluster, vm).await? == expected);
+        ensure!(contents(&cluster, vm).await? == expected);
     }
 
     let secret = std::fs::read_to_string(&old_key)?;
@@ -110,7 +109,10 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scheduled_backups_open_in_an_empty_cluster() -> anyhow::Result<()> {
-    let (cluster, local) = (TestCluster::start(setup()).await?, tempfile::tempdir()?);
+    let (cluster, local) = (
+        TestCluster::start(Setup::nodes(3)).await?,
+        tempfile::tempdir()?,
+    );
     let expected = stopped_vm(&cluster, "db").await?;
     let (key, id) = create_key(&cluster, &local.path().join("key")).await?;
     cluster
@@ -118,7 +120,7 @@ async fn scheduled_backups_open_in_an_empty_cluster() -> anyhow::Result<()> {
         .await?;
     let schedule = "backup schedule set often --vm db --to-volume vol-a --every 10s --keep-last 9";
     cluster.does(schedule).await?;
-    let scheduled = cluster.wait("an incremental backup", async || {
+    let scheduled = wait_until("an incremental backup", async || {
         let listed = json(&cluster, "backup list db --volume vol-a").await?;
         Ok((!listed[1].is_null()).then(|| listed[1].clone()))
     });
@@ -136,6 +138,6 @@ async fn scheduled_backups_open_in_an_empty_cluster() -> anyhow::Result<()> {
     );
     empty.refuses(&restore, &id).await?;
     empty.does(&format!("{restore} --key-file {key}")).await?;
-    ensure_data!(contents(&empty, "db").await? == expected);
+    ensure!(contents(&empty, "db").await? == expected);
     Ok(())
 }

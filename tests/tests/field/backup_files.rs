@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
 
 use super::operations::json;
-use super::setup;
 use super::teams::token;
 
 /// Partition 4 is damaged afterwards.
@@ -82,11 +82,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     let pattern: Vec<u8> = (0..3_500_001_u32).map(|at| (at % 251) as u8).collect();
     std::fs::write(&large, &pattern)?;
     build_disk(&disk, &large)?;
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 3,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let image = format!("--image {} --firmware bios", disk.display());
     (cluster.does(&format!("vm create db {image} --memory 64 --tag prod"))).await?;
     cluster.does("-y vm stop db --force").await?;
@@ -140,7 +136,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     // The appliance ends with its host, and another node takes over.
     cluster.local.kill_node(0);
     let read = extract("/etc/passwd --file-system root --to -");
-    let served = cluster.wait("a quorum", async || Ok(cluster.does("vm list").await.ok()));
+    let served = wait_until("a quorum", async || Ok(cluster.does("vm list").await.ok()));
     served.await?;
     open(&cluster, backup).await?;
     ensure!(cluster.does(&read).await? == "guest");

@@ -1,19 +1,16 @@
 //! VM backups on volumes: damage, schedules, retention, and restores into another cluster.
 
 use anyhow::{Context, ensure};
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
+use host_util::testing::wait_until;
+use tests::cluster::{Setup, TestCluster, shift_wall_clock};
 
 use super::operations::{contents, json, stopped_vm};
-use super::{alert, alert_ends, setup};
+use super::{alert, alert_ends};
+
+const HOUR_NS: i64 = 3_600_000_000_000;
 
 pub async fn one_node() -> anyhow::Result<TestCluster> {
-    TestCluster::start(Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await
+    TestCluster::start(Setup::default()).await
 }
 
 pub async fn back_up(cluster: &TestCluster) -> anyhow::Result<(String, bool)> {
@@ -64,7 +61,7 @@ async fn only_intact_backups_restore() -> anyhow::Result<()> {
         .refuses(&format!("{restore} --volume nowhere"), "nowhere")
         .await?;
     empty.does(&restore).await?;
-    ensure_data!(contents(&empty, "db").await? == expected);
+    ensure!(contents(&empty, "db").await? == expected);
     Ok(())
 }
 
@@ -94,7 +91,7 @@ async fn schedule_backs_up_or_raises_an_alert() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn manifest_path(cluster: &TestCluster, backup: &str) -> std::path::PathBuf {
+pub fn manifest_path(cluster: &TestCluster, backup: &str) -> std::path::PathBuf {
     let file = format!(".baton-vm-backups/db/{backup}.json");
     cluster.local.nfs_root().join(file)
 }
@@ -108,8 +105,8 @@ async fn names(cluster: &TestCluster) -> anyhow::Result<Vec<String>> {
 }
 
 /// Waits until the schedule has backed up its VM, and returns the newest backup.
-async fn scheduled_backup(cluster: &TestCluster) -> anyhow::Result<String> {
-    let done = cluster.wait("a scheduled backup", async || {
+pub async fn scheduled_backup(cluster: &TestCluster) -> anyhow::Result<String> {
+    let done = wait_until("a scheduled backup", async || {
         let listed = cluster.does("backup schedule list").await?;
         Ok(listed.contains("1 of 1").then_some(()))
     });
@@ -117,22 +114,36 @@ async fn scheduled_backup(cluster: &TestCluster) -> anyhow::Result<String> {
     names(cluster).await?.pop().context("a backup")
 }
 
-/// Also returns a function that shifts the node's clock by some hours.
-async fn with_clock() -> anyhow::Result<(TestCluster, impl Fn(i64) -> anyhow::Result<()>)> {
+/// A time of day that is hours away, for a schedule that must not run during its test.
+pub fn distant_time() -> String {
+    let hour = host_util::clock::realtime_ns() as i64 / HOUR_NS;
+    format!("{:02}:00", (hour + 12) % 24)
+}
+
+/// Starts a node whose clock is at the next noon, twelve hours from the default time of a schedule.
+pub async fn from_noon() -> anyhow::Result<(TestCluster, impl Fn(i64) -> anyhow::Result<()>)> {
+    let now_ns = i64::try_from(host_util::clock::realtime_ns())?;
+    with_clock((12 * HOUR_NS - now_ns).rem_euclid(24 * HOUR_NS)).await
+}
+
+/// Starts a node whose clock is `ahead_ns` fast, and returns a function that shifts it by some hours from there.
+async fn with_clock(
+    ahead_ns: i64,
+) -> anyhow::Result<(TestCluster, impl Fn(i64) -> anyhow::Result<()>)> {
     let cluster = TestCluster::start(Setup {
-        nodes: 1,
         clocks: true,
-        ..setup()
+        ..Setup::default()
     })
     .await?;
     let clock = cluster.local.nodes[0].folder.join("clock");
-    let shift = move |hours: i64| shift_wall_clock(&clock, hours * 3_600_000_000_000);
+    let shift = move |hours: i64| shift_wall_clock(&clock, ahead_ns + hours * HOUR_NS);
+    shift(0)?;
     Ok((cluster, shift))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrected_clock_costs_no_backup() -> anyhow::Result<()> {
-    let (cluster, shift_hours) = with_clock().await?;
+    let (cluster, shift_hours) = with_clock(0).await?;
     stopped_vm(&cluster, "db").await?;
     let full = "vm backup db --to-volume vol-a --full";
     shift_hours(5)?;
@@ -155,7 +166,7 @@ async fn a_corrected_clock_costs_no_backup() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schedule_follows_its_vm_and_replaces_a_lost_backup() -> anyhow::Result<()> {
-    let (cluster, shift_hours) = with_clock().await?;
+    let (cluster, shift_hours) = from_noon().await?;
     stopped_vm(&cluster, "db").await?;
     cluster
         .does("backup schedule set nightly --vm db --to-volume vol-a --keep-last 5")
@@ -212,7 +223,7 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
         .await?;
     let restore = format!("vm restore {incremental} --from-volume vol-a --no-start");
     cluster.does(&restore).await?;
-    ensure_data!(contents(&cluster, "db").await? == expected);
+    ensure!(contents(&cluster, "db").await? == expected);
     cluster
         .does(&format!("-y backup delete {incremental} --volume vol-a"))
         .await?;
@@ -229,7 +240,7 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schedule_finds_damage_and_starts_a_new_chain() -> anyhow::Result<()> {
-    let (cluster, shift_hours) = with_clock().await?;
+    let (cluster, shift_hours) = from_noon().await?;
     stopped_vm(&cluster, "db").await?;
     let schedule = "nightly --vm db --to-volume vol-a --keep-last 5 --verify-every 1h";
     cluster
@@ -237,7 +248,7 @@ async fn a_schedule_finds_damage_and_starts_a_new_chain() -> anyhow::Result<()> 
         .await?;
     shift_hours(24)?;
     let first = scheduled_backup(&cluster).await?;
-    let verified = cluster.wait("a verification", async || {
+    let verified = wait_until("a verification", async || {
         let listed = cluster.does("backup schedule list").await?;
         Ok(listed.contains("1 of 1, every 1h").then_some(()))
     });
@@ -250,7 +261,7 @@ async fn a_schedule_finds_damage_and_starts_a_new_chain() -> anyhow::Result<()> 
     shift_hours(26)?;
     let text = alert(&cluster, "backup-verify-failed").await?;
     ensure!(text.contains(&first), "{text}");
-    let replaced = cluster.wait("a new backup to replace the damaged one", async || {
+    let replaced = wait_until("a new backup to replace the damaged one", async || {
         let listed = json(&cluster, "backup list db --volume vol-a").await?;
         Ok((listed[0]["name"] != *first).then_some(listed))
     });

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use tests::cluster::{Setup, TestCluster};
 use tests::lab;
 
-use super::{run, setup};
+use super::run;
 
 const DISABLE_STP: &str = "ip link set lan-n2 type bridge stp_state 0";
 
@@ -18,7 +18,7 @@ async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
     run("sh", &["-c", "ip link set lan-n2 type bridge stp_state 1"])?;
     let cluster = TestCluster::start(Setup {
         bridge: Some(lab::SWITCH.into()),
-        ..setup()
+        ..Setup::nodes(3)
     })
     .await?;
     let output = async |line: &str| {

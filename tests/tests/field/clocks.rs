@@ -1,11 +1,11 @@
 //! Certificate expiry and wrong clocks.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::NodeState;
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster, shift_wall_clock};
 
-use super::{followers, setup, wait_state};
+use super::{followers, wait_state};
 
 /// The size of each clock step. A certificate is valid for seven days.
 const STEP_DAYS: u64 = 5;
@@ -18,7 +18,7 @@ async fn certificates_renew_automatically() -> anyhow::Result<()> {
     let days = host_util::testing::by_tier(100, 400);
     let mut cluster = TestCluster::start(Setup {
         clocks: true,
-        ..setup()
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     let (leader, others) = followers(&cluster).await?;
@@ -43,16 +43,15 @@ async fn certificates_renew_automatically() -> anyhow::Result<()> {
             .ended(0)?;
         let living = cluster.local.nodes.iter().filter(|node| node.pid != 0);
         for node in living.map(|node| node.name.clone()) {
-            cluster
-                .wait(&format!("{node}'s certificate on day {day}"), async || {
-                    let shown = ["cluster", "ca", "show", "-o", "json"];
-                    let shown = cluster.ctl_at(&node, &shown).await?.json()?;
-                    let ends = shown["certificate_ends_at"].as_str().context("an end")?;
-                    // RFC 3339 timestamps sort chronologically.
-                    let lasts = clusterctl::output::utc(begun_ms + (day + 2) * DAY_MS);
-                    Ok((*ends > *lasts).then_some(()))
-                })
-                .await?;
+            wait_until(&format!("{node}'s certificate on day {day}"), async || {
+                let shown = ["cluster", "ca", "show", "-o", "json"];
+                let shown = cluster.ctl_at(&node, &shown).await?.json()?;
+                let ends = shown["certificate_ends_at"].as_str().context("an end")?;
+                // RFC 3339 timestamps sort chronologically.
+                let lasts = clusterctl::output::utc(begun_ms + (day + 2) * DAY_MS);
+                Ok((*ends > *lasts).then_some(()))
+            })
+            .await?;
         }
     }
     let shown = ["cluster", "ca", "show", "-o", "json"];
@@ -62,19 +61,18 @@ async fn certificates_renew_automatically() -> anyhow::Result<()> {
         "{days} days, issuing keys of {} generations",
         shown["generation"]
     );
-    cluster
-        .wait("every node up", async || {
-            let status = cluster.ctl_at(&leader, &["status", "-o", "json"]).await?;
-            Ok((status.ended(0)?.json()?["nodes_up"] == 3).then_some(()))
-        })
-        .await
+    wait_until("every node up", async || {
+        let status = cluster.ctl_at(&leader, &["status", "-o", "json"]).await?;
+        Ok((status.ended(0)?.json()?["nodes_up"] == 3).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_clock_does_no_lasting_harm() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
-        ..setup()
+        ..Setup::nodes(3)
     })
     .await?;
     let (leader, others) = followers(&cluster).await?;

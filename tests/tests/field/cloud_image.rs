@@ -1,10 +1,8 @@
 //! Imports a distribution's cloud image, configures it with cloud-init, and migrates it.
 
 use anyhow::ensure;
-use tests::cluster::TestCluster;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::{all_or_skip, pc};
-
-use super::setup;
 
 /// A public key without a known private key.
 const KEY: &str =
@@ -19,7 +17,7 @@ const PROMPT: &str = "ada@cloud:~$ ";
 /// Starts a cluster and creates the VM `cloud` with these options.
 async fn booting(options: &[&str]) -> anyhow::Result<TestCluster> {
     let image = pc::cloud_image()?.display().to_string();
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     cluster.ctl(&["image", "import", &image]).await?.ended(0)?;
     let create = ["vm", "create", "cloud", "--memory", "512"];
     let create = [&create[..], &["--disk", "vol-a:1GiB:cloud"], options].concat();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl::{CommandOutput, run_with};
 
 async fn ctl(home: &Path, line: &str) -> anyhow::Result<CommandOutput> {
@@ -18,7 +18,11 @@ async fn ctl(home: &Path, line: &str) -> anyhow::Result<CommandOutput> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn context_survives_losing_its_first_node() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::default()).await?;
+    let mut cluster = TestCluster::start(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Short)
+    })
+    .await?;
     let home = &cluster.local.plan.folder.join("home");
     let (leader, followers) = super::followers(&cluster).await?;
     let first = cluster.address_of(&followers[0]).context("an address")?;

@@ -3,17 +3,12 @@
 use anyhow::{Context, ensure};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, Firmware, SnapshotAction, VmSnapshotRequest};
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
-
-use super::setup;
+use tests::cluster::{Setup, TestCluster, TestVm, shift_wall_clock};
 
 async fn one_node() -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
-        nodes: 1,
         clocks: true,
-        ..setup()
+        ..Setup::default()
     })
     .await
 }
@@ -96,7 +91,7 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
         cluster.refuses(line, "name is empty").await?;
     }
     ensure!(cluster.vm("rescued").await?.spec == before);
-    ensure_data!(std::fs::read(&path)? == contents);
+    ensure!(std::fs::read(&path)? == contents);
 
     cluster
         .does("-y cluster recover --scan vol-a --memory 64")
@@ -124,7 +119,7 @@ async fn protected_vm_is_not_deleted() -> anyhow::Result<()> {
         .does(&format!("{} --no-start", apply(&cluster, "db", &disk)?))
         .await?;
     cluster.refuses("-y vm delete db", advice).await?;
-    ensure_data!(
+    ensure!(
         cluster.local.nfs_root().join(&file).exists(),
         "{file} is gone"
     );
@@ -196,9 +191,9 @@ async fn a_storage_move_keeps_two_disks_of_one_name_apart() -> anyhow::Result<()
     let contents = vec![0xa5; 8 << 20];
     std::fs::write(folder.join("slow/db.raw"), &contents)?;
     cluster.does("vm move-storage db --to-volume vol-a").await?;
-    ensure_data!(cluster.wait_progress("db").await?.errors == 0);
+    ensure!(cluster.wait_progress("db").await?.errors == 0);
     let disks = cluster.vm("db").await?.disks;
     ensure!(disks[0].path != disks[1].path, "{disks:?}");
-    ensure_data!(std::fs::read(cluster.local.nfs_root().join(&disks[1].path))? == contents);
+    ensure!(std::fs::read(cluster.local.nfs_root().join(&disks[1].path))? == contents);
     Ok(())
 }

@@ -6,9 +6,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use proto::admin::MigrationState;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::TestCluster;
-
-use super::setup;
+use tests::cluster::{Setup, TestCluster};
 
 /// A loop device that is detached on drop.
 struct Loop(PathBuf);
@@ -42,7 +40,7 @@ async fn device_migrates_with_its_vm_and_outlives_it() -> anyhow::Result<()> {
         }
     };
     let url = format!("dev:{}", device.0.display());
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let add = ["volume", "add", "lun-7", &url, "--nodes", "n1,n2"];
     let added = cluster.ctl(&add).await?.ended(0)?.out;
     ensure!(added.contains("fence class none"), "{added}");

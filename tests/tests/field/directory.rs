@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
 use clusterctl::client::{Connection, Endpoint, change};
+use host_util::testing::wait_until;
 use proto::admin::accounts_client::AccountsClient;
 use proto::admin::authentication_client::AuthenticationClient;
 use proto::admin::{
@@ -12,12 +13,12 @@ use proto::admin::{
 };
 use test_servers::host::isolated;
 use test_servers::samba::{Directory, PASSWORD};
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::members::wipe_and_rejoin;
-use super::{alert, alert_ends, followers, setup, status};
+use super::{alert, alert_ends, followers, status};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// Nothing listens there in the test's namespace.
@@ -147,7 +148,7 @@ async fn changed_accounts_lose_their_sessions(site: &Site) -> anyhow::Result<()>
     site.set(site.settings(), None, false).await?;
     for token in [&bob, &carl] {
         let has_ended = async || Ok((!site.is_valid(token).await?).then_some(()));
-        site.cluster.wait("the session's end", has_ended).await?;
+        wait_until("the session's end", has_ended).await?;
     }
     ensure!(site.is_valid(&ann).await?);
     Ok(())
@@ -179,7 +180,7 @@ async fn sign_in_survives_the_leader(site: &mut Site) -> anyhow::Result<()> {
     let leader = site.cluster.local.index_of(&site.cluster.leader().await?)?;
     site.cluster.local.kill_node(leader);
     let signs_in = async || Ok(Some(site.sign_in("ann", PASSWORD).await?.token));
-    let after = site.cluster.wait("a sign-in", signs_in).await?;
+    let after = wait_until("a sign-in", signs_in).await?;
     ensure!(site.is_valid(&before).await? && site.is_valid(&after).await?);
     Ok(())
 }
@@ -217,18 +218,14 @@ struct Site {
 
 impl Site {
     async fn start(directory: Directory) -> anyhow::Result<Site> {
-        let mut cluster = TestCluster::start(Setup {
-            nodes: 4,
-            ..setup()
-        })
-        .await?;
+        let mut cluster = TestCluster::start(Setup::new(4, Leases::Short)).await?;
         let learner = followers(&cluster).await?.1.pop().context("a follower")?;
         wipe_and_rejoin(&mut cluster, &learner, "learner").await?;
         let has_voters = async || {
             let status = status(&cluster).await?;
             Ok((status["voters"].as_array().map(Vec::len) == Some(3)).then_some(()))
         };
-        cluster.wait("three voters", has_voters).await?;
+        wait_until("three voters", has_voters).await?;
         Ok(Site {
             learner: cluster.local.index_of(&learner)?,
             cluster,

@@ -1,37 +1,32 @@
 //! A drain that waits for a VM that stays busy.
 
 use anyhow::ensure;
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster};
-
-use super::setup;
+use host_util::testing::wait_until;
+use tests::cluster::{Setup, TestCluster, shift_wall_clock};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_explains_its_wait_and_gives_up() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
-        nodes: 2,
         clocks: true,
-        ..setup()
+        ..Setup::nodes(2)
     })
     .await?;
     cluster.arm("n2", "agent.before_claim=hold")?;
     let create = "vm create db --memory 32MiB --working-set 2 --disk vol-a:8MiB --no-start";
     cluster.does(create).await?;
     cluster.does("--no-wait vm start db --on n2").await?;
-    cluster
-        .wait("db on n2", async || {
-            Ok((cluster.vm("db").await?.node == "n2").then_some(()))
-        })
-        .await?;
+    wait_until("db on n2", async || {
+        Ok((cluster.vm("db").await?.node == "n2").then_some(()))
+    })
+    .await?;
 
     let step_clocks = async {
-        cluster
-            .wait("the reason", async || {
-                let shown = cluster.does("node show n2").await?;
-                let words = ["waiting for db for at most", "it is starting"];
-                Ok(words.iter().all(|it| shown.contains(it)).then_some(()))
-            })
-            .await?;
+        wait_until("the reason", async || {
+            let shown = cluster.does("node show n2").await?;
+            let words = ["waiting for db for at most", "it is starting"];
+            Ok(words.iter().all(|it| shown.contains(it)).then_some(()))
+        })
+        .await?;
         for node in &cluster.local.nodes {
             shift_wall_clock(&node.folder.join("clock"), 660 * 1_000_000_000)?;
         }

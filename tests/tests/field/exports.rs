@@ -3,14 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use host_util::testing::wait_until;
 use nbd::NbdDisk;
 use proto::admin::VmState;
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tokio::net::UnixStream;
 use tokio::process::Child;
 
@@ -33,12 +32,11 @@ pub(super) async fn export(
     let path = socket.display().to_string();
     let until = ["--on", "n1", "--socket", &path, "--run", "cat"];
     let exports = cluster.ctl_open(&[&["vm", "export", "db"], &until[..]].concat())?;
-    cluster
-        .wait("the disks to be served", async || {
-            let vm = cluster.vm("db").await?;
-            Ok((vm.state() == VmState::Exported).then_some(()))
-        })
-        .await?;
+    wait_until("the disks to be served", async || {
+        let vm = cluster.vm("db").await?;
+        Ok((vm.state() == VmState::Exported).then_some(()))
+    })
+    .await?;
     let disk = NbdDisk::connect(UnixStream::connect(socket).await?, "1").await?;
     Ok((exports, disk))
 }
@@ -60,7 +58,7 @@ async fn written(cluster: &TestCluster, node: &str) -> anyhow::Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exported_vm_stays_stopped() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(super::setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let folder = tempfile::tempdir()?;
     machine(&cluster).await?;
     let runs = cluster.ctl(&["vm", "export", "db"]).await?;
@@ -93,31 +91,31 @@ async fn exported_vm_stays_stopped() -> anyhow::Result<()> {
     drop(exports.stdin.take());
     ensure!(exports.wait().await?.success());
     ensure!(cluster.vm("db").await?.state() == VmState::Stopped);
-    ensure_data!(written(&cluster, "n1").await? == 8);
+    ensure!(written(&cluster, "n1").await? == 8);
 
     cluster.start_vm("db").await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0 && guest.found_at_boot > 0, "{guest:?}");
+    ensure!(guest.errors == 0 && guest.found_at_boot > 0, "{guest:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_serves_the_size_of_a_pending_resize() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(super::setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     machine(&cluster).await?;
     cluster.stop("db").await?;
-    for node in ["n1", "n2", "n3"] {
-        cluster.arm(node, "agent.before_grow=error")?;
-    }
+    cluster.arm("n1", "agent.before_grow=error")?;
     let resize = "vm resize db 24MiB --disk 1";
     cluster.refuses(resize, "clusterctl vm prepare db").await?;
 
     cluster.arm("n1", "agent.before_grow=hold")?;
     let socket = folder.path().join("db.nbd");
     let mut connecting = std::pin::pin!(export(&cluster, &socket));
-    let early = tokio::time::timeout(Duration::from_secs(3), &mut connecting).await;
-    ensure!(early.is_err(), "the export did not wait for the resize");
+    tokio::select! {
+        _ = &mut connecting => anyhow::bail!("the export did not wait for the resize"),
+        held = cluster.wait_held("n1", 1) => held?,
+    }
     cluster.arm("n1", "")?;
     let (_export, disk) = connecting.await?;
     ensure!(disk.size_bytes() == 24 << 20);
@@ -126,7 +124,11 @@ async fn an_export_serves_the_size_of_a_pending_resize() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_export_cannot_write_after_takeover() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Short)
+    })
+    .await?;
     let folder = tempfile::tempdir()?;
     machine(&cluster).await?;
     cluster.stop("db").await?;
@@ -144,30 +146,29 @@ async fn isolated_export_cannot_write_after_takeover() -> anyhow::Result<()> {
         }
     });
     let some = async || Ok((answered.load(Ordering::SeqCst) > 0).then_some(()));
-    cluster.wait("a write", some).await?;
+    wait_until("a write", some).await?;
 
     cluster.isolate("n1", false);
-    cluster
-        .wait("the node to be lost", async || {
-            let vm = cluster.seen_by("db", "n2").await?;
-            Ok((vm.state() == VmState::Stopped).then_some(()))
-        })
-        .await?;
+    wait_until("the node to be lost", async || {
+        let vm = cluster.seen_by("db", "n2").await?;
+        Ok((vm.state() == VmState::Stopped).then_some(()))
+    })
+    .await?;
     let start = cluster.ctl_at("n2", &["vm", "start", "db"]).await?;
     start.ended(0)?;
     let (last, on_disk) = (
         answered.load(Ordering::SeqCst),
         written(&cluster, "n2").await?,
     );
-    ensure_data!(
+    ensure!(
         on_disk >= last,
         "{last} was answered, and {on_disk} is there"
     );
     cluster.relay.heal_all();
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
-    ensure_data!(written(&cluster, "n1").await? == on_disk);
-    ensure_data!(answered.load(Ordering::SeqCst) <= on_disk);
+    ensure!(guest.errors == 0, "{guest:?}");
+    ensure!(written(&cluster, "n1").await? == on_disk);
+    ensure!(answered.load(Ordering::SeqCst) <= on_disk);
     // The export command fails, and does not stop the restarted VM.
     let ended = exports.wait().await?;
     ensure!(!ended.success());

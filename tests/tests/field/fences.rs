@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::NodeState;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -39,8 +39,9 @@ async fn on_a_san(folder: &Path, agent: impl Fn(&str) -> String) -> anyhow::Resu
     std::fs::write(&config, hosts.concat())?;
     let config = config.display().to_string();
     let cluster = TestCluster::start(Setup {
+        relay: true,
         environment: [("BATON_CONFIG".to_owned(), config)].into(),
-        ..Setup::default()
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     let cluster_folder = cluster.local.plan.folder.display().to_string();
@@ -69,14 +70,13 @@ fn switched_off(folder: &Path) -> anyhow::Result<String> {
 
 /// Waits until the VM runs on a node other than `host`, with intact data.
 async fn runs_elsewhere(cluster: &TestCluster, host: &str) -> anyhow::Result<()> {
-    cluster
-        .wait("it runs elsewhere", async || {
-            let vm = cluster.vm("db").await;
-            Ok(vm.ok().filter(|vm| vm.node != host && !vm.node.is_empty()))
-        })
-        .await?;
+    wait_until("it runs elsewhere", async || {
+        let vm = cluster.vm("db").await;
+        Ok(vm.ok().filter(|vm| vm.node != host && !vm.node.is_empty()))
+    })
+    .await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     cluster.no_loss("db")
 }
 
@@ -101,15 +101,14 @@ async fn unfenced_failover_waits_for_power_off() -> anyhow::Result<()> {
     ensure!(early.refuses_with(&["is not lost"]), "{early:?}");
     let at = cluster.local.index_of(&host)?;
     cluster.local.kill_node(at);
-    let told = cluster
-        .wait("word that the host is not known to be off", async || {
-            let events = cluster.events().await?;
-            let mut of_kind = events
-                .into_iter()
-                .filter(|one| one.kind == "node.not-fenced");
-            Ok(of_kind.next())
-        })
-        .await?;
+    let told = wait_until("word that the host is not known to be off", async || {
+        let events = cluster.events().await?;
+        let mut of_kind = events
+            .into_iter()
+            .filter(|one| one.kind == "node.not-fenced");
+        Ok(of_kind.next())
+    })
+    .await?;
     let why = "no answer from the power switch";
     ensure!(told.detail.contains(why), "{}", told.detail);
     let waits = cluster.vm("db").await?;

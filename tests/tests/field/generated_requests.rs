@@ -65,11 +65,8 @@ async fn run(default_seed: u64, rounds: u64) -> anyhow::Result<()> {
 
 async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
-        nodes: 2,
-        fast: false,
-        relay: false,
         memory_mib: 512,
-        ..Setup::default()
+        ..Setup::nodes(2)
     })
     .await?;
     let objects = populate(&cluster).await?;
@@ -301,7 +298,8 @@ async fn populate(cluster: &TestCluster) -> anyhow::Result<Objects> {
     }
     let schedule =
         "backup schedule set rare --tag shop --tag hr --to-volume vol-a --every 366d --keep-last 1";
-    cluster.does(schedule).await?;
+    let at = super::backups::distant_time();
+    cluster.does(&format!("{schedule} --at {at}")).await?;
     Ok(objects)
 }
 

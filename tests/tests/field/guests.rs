@@ -4,24 +4,19 @@ use std::cell::Cell;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster_model::scheduling::cpu::{CpuFeatures, Register};
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use host_util::testing::{PATIENCE, wait_until};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm, shift_wall_clock};
 use tests::tiny::{self, End};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{alert, setup};
-
-/// The timeout for a console echo, including a migration.
-const ECHO_PATIENCE: Duration = Duration::from_secs(60);
+use super::alert;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reboot_stays_in_place_and_crash_loop_is_held() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     for (name, end) in [("reboots", End::Reset), ("crashes", End::TripleFault)] {
         let kernel = tiny::kernel(folder.path(), end)?.display().to_string();
@@ -29,15 +24,14 @@ async fn reboot_stays_in_place_and_crash_loop_is_held() -> anyhow::Result<()> {
         cluster.ctl(&create).await?.ended(0)?;
     }
     let first = cluster.wait_running("reboots").await?;
-    cluster
-        .wait("a reboot in the log", async || {
-            let events = cluster.events().await?;
-            Ok(events
-                .iter()
-                .any(|event| event.kind == "vm.rebooted")
-                .then_some(()))
-        })
-        .await?;
+    wait_until("a reboot in the log", async || {
+        let events = cluster.events().await?;
+        Ok(events
+            .iter()
+            .any(|event| event.kind == "vm.rebooted")
+            .then_some(()))
+    })
+    .await?;
     let now = cluster.wait_running("reboots").await?;
     ensure!(
         now.token == first.token && now.node == first.node && now.monitor_pid == first.monitor_pid,
@@ -54,7 +48,7 @@ async fn reboot_stays_in_place_and_crash_loop_is_held() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_reports_a_vm_that_cannot_migrate() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
         cluster.create_on(&TestVm::small(name), Some(node)).await?;
     }
@@ -108,7 +102,7 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
         programs: nodes
             .map(|(node, folder)| (node.into(), folder.clone()))
             .into(),
-        ..setup()
+        ..Setup::nodes(3)
     })
     .await?;
     let create = |name, model| {
@@ -135,7 +129,7 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
     move_to("quick", "n2", "tcp").await?.ended(0)?;
     for name in ["any", "quick"] {
         let guest = cluster.wait_progress(name).await?;
-        ensure_data!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
+        ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
     }
     Ok(())
 }
@@ -145,7 +139,7 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
 async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
-        ..setup()
+        ..Setup::new(3, Leases::Fast)
     })
     .await?;
     cluster
@@ -160,7 +154,7 @@ async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     }
     let guest = cluster.wait_progress("ticks").await?;
     // A 30-second jump of the guest's clock would show as its longest gap.
-    ensure_data!(
+    ensure!(
         guest.longest_gap_us < 15_000_000 && guest.errors == 0,
         "{guest:?}"
     );
@@ -170,7 +164,7 @@ async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::kernel(folder.path(), End::Reset)?;
     let path = kernel.display().to_string();
@@ -192,7 +186,7 @@ async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::echo(folder.path())?.display().to_string();
     let create = ["vm", "create", "echo", "--kernel", &kernel];
@@ -217,11 +211,11 @@ async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
             let text: String = (0..1_000).map(|_| format!("{number:05} ")).collect();
             keys.write_all(text.as_bytes()).await?;
             let mut printed = vec![0; text.len()];
-            tokio::time::timeout(ECHO_PATIENCE, screen.read_exact(&mut printed))
+            tokio::time::timeout(PATIENCE, screen.read_exact(&mut printed))
                 .await
                 .with_context(|| format!("nothing more of text {number}"))??;
             let printed = String::from_utf8_lossy(&printed);
-            ensure_data!(printed == text, "`{text}` came as `{printed}`");
+            ensure!(printed == text, "`{text}` came as `{printed}`");
         }
         output.set(true);
         anyhow::Ok(())

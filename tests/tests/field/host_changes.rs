@@ -2,38 +2,38 @@
 
 use anyhow::ensure;
 use clusterd::certificates::NodeCertificates;
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use super::recovery::clusterd_on;
-use super::{alert, followers, setup, wait_state};
+use super::{alert, followers, wait_state};
 
 /// Starts a node that is off in the plan's subnet, which the test has changed.
 fn start_moved(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
     let at = cluster.local.index_of(node)?;
     let ip = cluster.local.plan.ip(u8::try_from(at + 1)?);
     cluster.local.nodes[at].address.set_ip(ip);
-    cluster.local.start_node(at)
+    Ok(cluster.local.start_node(at)?)
 }
 
 /// Waits until every node holds a lease at its current address.
 async fn wait_recorded(cluster: &TestCluster) -> anyhow::Result<()> {
-    cluster
-        .wait("the new addresses", async || {
-            let nodes = cluster.nodes().await?;
-            let is_recorded = nodes.iter().all(|node| {
-                let address = cluster.address_of(&node.name).map(|it| it.to_string());
-                node.state() == NodeState::Up && address.as_ref() == Some(&node.address)
-            });
-            Ok(is_recorded.then_some(()))
-        })
-        .await
+    wait_until("the new addresses", async || {
+        let nodes = cluster.nodes().await?;
+        let is_recorded = nodes.iter().all(|node| {
+            let address = cluster.address_of(&node.name).map(|it| it.to_string());
+            node.state() == NodeState::Up && address.as_ref() == Some(&node.address)
+        });
+        Ok(is_recorded.then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn hosts_change_their_addresses() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     // The next subnets are free, because this is the test's only cluster and has no relay.
     cluster.local.plan.subnet[1] += 1;
 
@@ -77,11 +77,7 @@ async fn hosts_change_their_addresses() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn host_and_node_change_their_names() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 2,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::new(2, Leases::Fast)).await?;
     let directory = tempfile::tempdir()?;
     let path = directory.path().display();
     let add = format!("volume add local dir:{path} --nodes n2");
@@ -123,13 +119,12 @@ async fn host_and_node_change_their_names() -> anyhow::Result<()> {
     ensure!(checked.out.contains("rack3"), "{checked:?}");
     cluster.ctl_at("host", &["ui"]).await?.ended(0)?;
     let file = cluster.local.nodes[1].folder.join("trust/papers.json");
-    cluster
-        .wait("the new name in the certificate", async || {
-            let stored: NodeCertificates = serde_json::from_slice(&std::fs::read(&file)?)?;
-            let chain = proto::tls::certificates(&stored.chain_pem)?;
-            Ok(chain[0].windows(5).any(|it| it == b"rack3").then_some(()))
-        })
-        .await?;
+    wait_until("the new name in the certificate", async || {
+        let stored: NodeCertificates = serde_json::from_slice(&std::fs::read(&file)?)?;
+        let chain = proto::tls::certificates(&stored.chain_pem)?;
+        Ok(chain[0].windows(5).any(|it| it == b"rack3").then_some(()))
+    })
+    .await?;
     clusterd_on(&cluster, "host", &stops).await?.ended(0)?;
     for name in ["pinned", "ruled"] {
         ensure!(cluster.vm(name).await?.state() == VmState::Stopped);

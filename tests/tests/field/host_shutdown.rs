@@ -1,16 +1,16 @@
 //! The handling of VMs by `baton-host.service` when their host shuts down.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use super::members::wipe_and_rejoin;
 use super::recovery::clusterd_on;
-use super::setup;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let on_n2 = async |arguments: &[&str]| clusterd_on(&cluster, "n2", arguments).await?.ended(0);
     let directory = tempfile::tempdir()?;
     cluster
@@ -66,11 +66,7 @@ async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn learner_handles_only_its_own_shutdown() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 2,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::new(2, Leases::Fast)).await?;
     wipe_and_rejoin(&mut cluster, "n2", "learner").await?;
     let on_n2 = async |arguments: &[&str]| clusterd_on(&cluster, "n2", arguments).await?.ended(0);
     let directory = tempfile::tempdir()?;
@@ -94,11 +90,10 @@ async fn learner_handles_only_its_own_shutdown() -> anyhow::Result<()> {
     let output = on_n2(&["host-started"]).await?;
     ensure!(output.out.contains("uncordoned"), "{output:?}");
     cluster.wait_progress("pinned").await?;
-    cluster
-        .wait("the failback", async || {
-            Ok((cluster.vm("mobile").await?.node == "n2").then_some(()))
-        })
-        .await?;
+    wait_until("the failback", async || {
+        Ok((cluster.vm("mobile").await?.node == "n2").then_some(()))
+    })
+    .await?;
     cluster.wait_progress("mobile").await?;
 
     // An administrator's stop overrides the host's.

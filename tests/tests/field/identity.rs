@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
+use host_util::testing::PATIENCE;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Bus, EventsRequest, Firmware, TokenCreateRequest, VmConsoleInput, VmCreateRequest, VmSpec,
@@ -10,14 +11,6 @@ use serde_json::json;
 use tests::cluster::{Setup, TestCluster};
 use tests::counter;
 use tonic::{Code, Request, Streaming};
-
-async fn cluster(nodes: u8) -> anyhow::Result<TestCluster> {
-    TestCluster::start(Setup {
-        nodes,
-        ..super::setup()
-    })
-    .await
-}
 
 async fn spec(cluster: &TestCluster, vm: &str) -> anyhow::Result<VmSpec> {
     cluster.vm(vm).await?.spec.context("a spec")
@@ -35,12 +28,18 @@ async fn create(cluster: &TestCluster, name: &str, spec: VmSpec) -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
-    let cluster = cluster(1).await?;
+async fn vms_and_callers_keep_their_identity() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    a_saved_specification_recreates_the_same_vm(&cluster).await?;
+    an_api_client_gets_defaults_from_the_server(&cluster).await?;
+    open_streams_end_when_their_token_loses_access(&cluster).await
+}
+
+async fn a_saved_specification_recreates_the_same_vm(cluster: &TestCluster) -> anyhow::Result<()> {
     let line = "vm create a --firmware bios --disk vol-a:1MiB --disk vol-a:1MiB --disk vol-a:1MiB --nic x --nic y --address 10.0.0.5/24 --no-start --request-id once";
     cluster.does(line).await?;
     cluster.does(line).await?;
-    let uuid = spec(&cluster, "a").await?.uuid.context("a UUID")?;
+    let uuid = spec(cluster, "a").await?.uuid.context("a UUID")?;
     let remove = ["vm", "set", "a", "--remove-disk", "1", "--remove-nic", "0"];
     let removed = cluster.ctl(&remove).await?.ended(0)?;
     ensure!(
@@ -48,13 +47,13 @@ async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
         "{removed:?}"
     );
 
-    let mut saved = spec(&cluster, "a").await?;
+    let mut saved = spec(cluster, "a").await?;
     for disk in &mut saved.disks {
         disk.path.clear();
         disk.existing = false;
     }
     let twin = create(
-        &cluster,
+        cluster,
         "twin",
         VmSpec {
             nics: Vec::new(),
@@ -76,18 +75,16 @@ async fn a_saved_specification_recreates_the_same_vm() -> anyhow::Result<()> {
     std::fs::write(&file, copy.to_string())?;
     let apply = format!("vm apply -f {} --no-start", file.display());
     cluster.does(&apply).await?;
-    ensure!(spec(&cluster, "copy").await?.uuid() != uuid);
+    ensure!(spec(cluster, "copy").await?.uuid() != uuid);
     cluster.does("-y vm delete a").await?;
-    create(&cluster, "a", saved).await?;
-    let again = spec(&cluster, "a").await?;
+    create(cluster, "a", saved).await?;
+    let again = spec(cluster, "a").await?;
     let slots: Vec<u32> = again.disks.iter().filter_map(|disk| disk.slot).collect();
     ensure!((again.uuid, slots, again.nic_slots) == (Some(uuid), vec![0, 2], vec![1]));
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_api_client_gets_defaults_from_the_server() -> anyhow::Result<()> {
-    let cluster = cluster(1).await?;
+async fn an_api_client_gets_defaults_from_the_server(cluster: &TestCluster) -> anyhow::Result<()> {
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
     let options = json!({"ssh_keys": [key], "addresses": ["10.0.0.5/24"]});
     let request = json!({
@@ -95,8 +92,8 @@ async fn an_api_client_gets_defaults_from_the_server() -> anyhow::Result<()> {
         "boot": {"disk": {"os": "windows-11", "cloud_init": {"options": options}}},
         "disks": [{"volume": "vol-a", "size_bytes": 1 << 20}],
     });
-    create(&cluster, "w", serde_json::from_value(request)?).await?;
-    let spec = spec(&cluster, "w").await?;
+    create(cluster, "w", serde_json::from_value(request)?).await?;
+    let spec = spec(cluster, "w").await?;
     let Some(Boot::Disk(boot)) = spec.boot else {
         anyhow::bail!("w boots {:?}", spec.boot);
     };
@@ -119,12 +116,12 @@ async fn refusal<T>(stream: &mut Streaming<T>) -> anyhow::Result<Code> {
             }
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(20), end).await?
+    tokio::time::timeout(PATIENCE, end).await?
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> {
-    let cluster = cluster(1).await?;
+async fn open_streams_end_when_their_token_loses_access(
+    cluster: &TestCluster,
+) -> anyhow::Result<()> {
     cluster
         .does("vm create db --memory 32 --tag red --tag blue")
         .await?;
@@ -189,7 +186,7 @@ async fn open_streams_end_when_their_token_loses_access() -> anyhow::Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_node_with_local_disks_needs_force() -> anyhow::Result<()> {
-    let cluster = cluster(3).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let folder = tempfile::tempdir()?;
     cluster
         .does(&format!(
@@ -240,11 +237,7 @@ async fn revert_changes_the_generation_id_only() -> anyhow::Result<()> {
     if !tests::all_or_skip("revert_changes_the_generation_id_only") {
         return Ok(());
     }
-    let cluster = TestCluster::start(Setup {
-        fast: false,
-        ..super::setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     counter::start(&cluster, "pc", "n1").await?;
     // The guest reboots at 20, which would cancel the migration.
     counter::counts_beyond(&cluster, "pc", 20).await?;

@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{ImageBegins, ImageListRequest, ImagePart};
 use tests::chaos::checker::{check_blocks, newest_block};
-use tests::cluster::{TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Setup, TestCluster, TestVm};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-
-use super::setup;
 
 const MIB: usize = 1 << 20;
 
@@ -35,11 +33,10 @@ fn files(cluster: &TestCluster, beginning: &str) -> anyhow::Result<Vec<PathBuf>>
 }
 
 async fn is_gone(cluster: &TestCluster, beginning: &str) -> anyhow::Result<()> {
-    cluster
-        .wait(&format!("{beginning}… to be deleted"), async || {
-            Ok(files(cluster, beginning)?.is_empty().then_some(()))
-        })
-        .await
+    wait_until(&format!("{beginning}… to be deleted"), async || {
+        Ok(files(cluster, beginning)?.is_empty().then_some(()))
+    })
+    .await
 }
 
 /// Starts an image upload and abandons it.
@@ -72,7 +69,7 @@ async fn abandon_upload(cluster: &TestCluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_are_verified_and_cleaned_up() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("Debian_12.img");
     std::fs::write(&file, content())?;
@@ -95,11 +92,11 @@ async fn images_are_verified_and_cleaned_up() -> anyhow::Result<()> {
     let create = [&["vm", "create", "web", "--memory", "64"], &disks[..]].concat();
     cluster.ctl(&create).await?.ended(0)?;
     let vm = cluster.wait_progress("web").await?;
-    ensure_data!(vm.errors == 0, "{vm:?}");
+    ensure!(vm.errors == 0, "{vm:?}");
     let disk = cluster.vm("web").await?.disks[1].path.clone();
     let made = std::fs::read(cluster.local.nfs_root().join(disk))?;
-    ensure_data!(made[..4 * MIB] == content(), "it has something else");
-    ensure_data!(made[4 * MIB..].iter().all(|byte| *byte == 0));
+    ensure!(made[..4 * MIB] == content(), "it has something else");
+    ensure!(made[4 * MIB..].iter().all(|byte| *byte == 0));
 
     let verify = ["image", "verify", "debian-12"];
     cluster.ctl(&verify).await?.ended(0)?;
@@ -118,13 +115,12 @@ async fn images_are_verified_and_cleaned_up() -> anyhow::Result<()> {
     is_gone(&cluster, "image-debian-12").await?;
 
     abandon_upload(&cluster).await?;
-    cluster
-        .wait("the half of an image to be given up", async || {
-            let mut api = cluster.api().await?;
-            let left = api.api.image_list(ImageListRequest {}).await?;
-            Ok(left.into_inner().images.is_empty().then_some(()))
-        })
-        .await?;
+    wait_until("the half of an image to be given up", async || {
+        let mut api = cluster.api().await?;
+        let left = api.api.image_list(ImageListRequest {}).await?;
+        Ok(left.into_inner().images.is_empty().then_some(()))
+    })
+    .await?;
     is_gone(&cluster, "image-half").await?;
 
     import_from_url(&cluster).await
@@ -174,7 +170,7 @@ async fn import_from_url(cluster: &TestCluster) -> anyhow::Result<()> {
         "{imported:?}"
     );
     let stored = files(cluster, "image-os")?;
-    ensure_data!(std::fs::read(stored.first().context("its file")?)? == content());
+    ensure!(std::fs::read(stored.first().context("its file")?)? == content());
 
     for vm in ["first", "second"] {
         let line = format!("vm create {vm} --image {url} --checksum sha256:{digest} --no-start");
@@ -195,7 +191,7 @@ fn blocks(file: &Path, machine: u64, flushed: u64) -> anyhow::Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let machine = cluster.create(&TestVm::small("db")).await?.id;
     cluster.wait_progress("db").await?;
     let before = cluster.witness("db")?;
@@ -204,7 +200,7 @@ async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
     let later = cluster.witness("db")?;
     let disk = cluster.vm("db-2").await?.disks[0].path.clone();
     let newest = blocks(&cluster.local.nfs_root().join(disk), machine, before)?;
-    ensure_data!(newest <= later + 1, "{newest} came after it: {later}");
+    ensure!(newest <= later + 1, "{newest} came after it: {later}");
     let again = cluster.ctl(&clone).await?;
     ensure!(again.refuses_with(&["`db-2` already"]), "{again:?}");
     // The source keeps no snapshot, and the clone is an ordinary VM.
@@ -223,7 +219,7 @@ async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_grows_online_and_after_migration() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:16MiB"];
     let create = [&["vm", "create", "db", "--memory", "64"], &disks[..]].concat();
     cluster.ctl(&create).await?.ended(0)?;
@@ -254,6 +250,6 @@ async fn disk_grows_online_and_after_migration() -> anyhow::Result<()> {
     ensure!(file_mib().await? == 64);
     cluster.ctl(&["vm", "start", "db"]).await?.ended(0)?;
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     Ok(())
 }

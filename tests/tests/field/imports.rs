@@ -4,11 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::ensure;
-use tests::cluster::TestCluster;
-use tests::ensure_data;
+use host_util::testing::wait_until;
+use tests::cluster::{Setup, TestCluster};
 
 use super::operations::{arm_all, contents, json, running, text};
-use super::{files, run, setup};
+use super::{files, run};
 
 const MIB: usize = 1 << 20;
 
@@ -57,7 +57,7 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
     std::fs::write(path("raw"), &content)?;
     std::fs::write(path("shop.ovf"), OVF)?;
     run("sh", &["-ec", PACK, &path("")])?;
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let import = async |name: &str, how: &str| {
         cluster
             .ctl(&["vm", "import", "ova", &path(name), how])
@@ -79,11 +79,10 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
         let refused = import(name, "--no-start").await?;
         ensure!(refused.refuses_with(&[words]), "{refused:?}");
     }
-    cluster
-        .wait("the first disk of the bad one to go", async || {
-            Ok(files(&cluster)?.is_empty().then_some(()))
-        })
-        .await?;
+    wait_until("the first disk of the bad one to go", async || {
+        Ok(files(&cluster)?.is_empty().then_some(()))
+    })
+    .await?;
 
     import("good.ova", "--no-start").await?.ended(0)?;
     let disks = cluster.vm("old-shop").await?.disks;
@@ -92,7 +91,7 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
     for disk in [&disks[0], &disks[2]] {
         let stored = std::fs::read(cluster.local.nfs_root().join(&disk.path))?;
         let (image, rest) = stored.split_at(content.len());
-        ensure_data!(
+        ensure!(
             image == content && rest.iter().all(|byte| *byte == 0),
             "{} has something else",
             disk.path
@@ -122,13 +121,13 @@ async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
     run("gzip", &["-1", &path("good.ova")])?;
     std::fs::write(path("qemu-img"), ENDLESS)?;
     std::fs::set_permissions(path("qemu-img"), PermissionsExt::from_mode(0o755))?;
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let package = path("good.ova.gz");
     let line = ["vm", "import", "ova", &package, "--no-start"];
     let directory = temporary.path().display().to_string();
     let tmpdir = ("TMPDIR", directory.as_str());
     let nothing_remains = async |cluster: &TestCluster| {
-        let gone = cluster.wait("all files to disappear", async || {
+        let gone = wait_until("all files to disappear", async || {
             let is_clean = files(cluster)?.is_empty() && temporary.path().read_dir()?.count() == 0;
             Ok(is_clean.then_some(()))
         });
@@ -140,7 +139,7 @@ async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
     // The client is killed during a conversion.
     let programs = format!("{}:{}", path(""), std::env::var("PATH")?);
     let mut client = cluster.ctl_open_with(&line, &[tmpdir, ("PATH", &programs)])?;
-    let converter = cluster.wait("a conversion", async || {
+    let converter = wait_until("a conversion", async || {
         let mut directories = temporary.path().read_dir()?.flatten();
         let pid = directories.find_map(|it| std::fs::read_to_string(it.path().join("pid")).ok());
         Ok(pid.and_then(|pid| pid.trim().parse::<u32>().ok()))
@@ -148,7 +147,7 @@ async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
     let converter = converter.await?;
     client.kill().await?;
     nothing_remains(&cluster).await?;
-    let ended = cluster.wait("the conversion to end", async || {
+    let ended = wait_until("the conversion to end", async || {
         let command = std::fs::read(format!("/proc/{converter}/cmdline")).unwrap_or_default();
         Ok(command.is_empty().then_some(()))
     });
@@ -170,7 +169,7 @@ async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
     client.kill().await?;
     let mut client = cluster.ctl_open_with(&line, &[tmpdir])?;
     let show = format!("operation show {}", text(&killed, "id"));
-    let replaced = cluster.wait("the killed import to be replaced", async || {
+    let replaced = wait_until("the killed import to be replaced", async || {
         Ok((json(&cluster, &show).await?["state"] != "running").then_some(()))
     });
     replaced.await?;
@@ -182,8 +181,8 @@ async fn a_killed_import_leaves_nothing() -> anyhow::Result<()> {
     ensure!(client.wait().await?.success());
     let mut grown = content.clone();
     grown.resize(6 * MIB, 0);
-    ensure_data!(contents(&cluster, "old-shop").await? == [content, vec![0; 8 * MIB], grown]);
-    let only_its_disks = cluster.wait("the replaced import's files to disappear", async || {
+    ensure!(contents(&cluster, "old-shop").await? == [content, vec![0; 8 * MIB], grown]);
+    let only_its_disks = wait_until("the replaced import's files to disappear", async || {
         Ok((files(&cluster)?.len() == 3).then_some(()))
     });
     only_its_disks.await?;

@@ -2,16 +2,15 @@
 
 use anyhow::{Context, ensure};
 use cluster_model::Token;
-use clusterctl::local::{LocalCluster, Plan, processes_of};
-use nix::sys::signal::Signal;
+use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::MigrationState;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
 use tests::chaos::network::{self, Namespace};
-use tests::cluster::faults::kill;
-use tests::cluster::{TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::knfsd::Knfsd;
 
 use super::redirection::wait_events;
@@ -34,29 +33,28 @@ impl Site {
         run("ip", &["link", "set", "nas", "master", "storage", "up"])?;
         let mut server = Knfsd::start(None, "nas", "10.9.0.10/24").await?;
         server.run("mkdir /srv/baton; echo '/srv/baton 10.9.0.0/24(rw,sync,no_subtree_check)' >/etc/exports; exportfs -ra").await?;
-        let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
-        let mut plan = Plan {
-            folder: folder.path().join("cluster"),
-            subnet: network::SUBNET,
-            memory_mib: 2048,
-            cpus: 4,
-            fast: false,
-            ..Plan::default()
+        let setup = Setup {
+            trash: true,
+            ..Setup::new(2, Leases::Standard)
         };
-        network::add_address(plan.ip(0))?;
-        let mut hosts = Vec::new();
-        for (name, number) in [("n1", 1), ("n2", 2)] {
-            let host = Namespace::make(name, plan.ip(number))?;
-            host.attach(
-                "storage",
-                &format!("storage-{name}"),
-                "eth1",
-                [10, 9, 0, number].into(),
-            )?;
-            plan.enter.insert(name.into(), host.prefix());
-            hosts.push(host);
-        }
-        let cluster = TestCluster::around(LocalCluster::up(plan, 2, |_| {}).await?, folder).await?;
+        let (cluster, hosts) = TestCluster::start_with(setup, |plan| {
+            plan.subnet = network::SUBNET;
+            network::add_address(plan.ip(0))?;
+            let mut hosts = Vec::new();
+            for (name, number) in [("n1", 1), ("n2", 2)] {
+                let host = Namespace::make(name, plan.ip(number))?;
+                host.attach(
+                    "storage",
+                    &format!("storage-{name}"),
+                    "eth1",
+                    [10, 9, 0, number].into(),
+                )?;
+                plan.enter.insert(name.into(), host.prefix());
+                hosts.push(host);
+            }
+            Ok(hosts)
+        })
+        .await?;
         Ok(Site {
             cluster,
             server,
@@ -87,12 +85,7 @@ impl Site {
     async fn wait_for_writes(&self) -> anyhow::Result<()> {
         // The first flush may have completed earlier.
         for _ in 0..2 {
-            let flushed = self.cluster.witness("db")?;
-            self.cluster
-                .wait("a flush", async || {
-                    Ok((self.cluster.witness("db")? > flushed).then_some(()))
-                })
-                .await?;
+            self.cluster.wait_flush("db").await?;
         }
         let guest = self.cluster.wait_progress("db").await?;
         ensure!(guest.found_at_boot == 0, "the VM was restarted");
@@ -100,13 +93,12 @@ impl Site {
     }
 
     async fn wait_for_output(&self, command: &str, expected: &str) -> anyhow::Result<()> {
-        self.cluster
-            .wait(expected, async || {
-                let output = self.cluster.does(command).await?;
-                ensure!(output.contains(expected), "{output}");
-                Ok(Some(()))
-            })
-            .await
+        wait_until(expected, async || {
+            let output = self.cluster.does(command).await?;
+            ensure!(output.contains(expected), "{output}");
+            Ok(Some(()))
+        })
+        .await
     }
 
     async fn accepted_connections(&mut self) -> anyhow::Result<usize> {
@@ -211,7 +203,7 @@ async fn slow_setgid_export_with_small_wtmax_works() -> anyhow::Result<()> {
         .await?;
     site.cluster.wait_running("db").await?;
     let path = site.cluster.vm("db").await?.disks[0].path.clone();
-    ensure_data!(
+    ensure!(
         site.server
             .run(&format!("tail -c 4 /srv/baton/{path}"))
             .await?
@@ -224,17 +216,16 @@ async fn slow_setgid_export_with_small_wtmax_works() -> anyhow::Result<()> {
     site.wait_for_output("vm show db", "a file this large")
         .await?;
     site.cluster.does("vm resize db 96MiB").await?;
-    site.cluster
-        .wait("the error to clear", async || {
-            Ok(site
-                .cluster
-                .vm("db")
-                .await?
-                .retrying
-                .is_empty()
-                .then_some(()))
-        })
-        .await
+    wait_until("the error to clear", async || {
+        Ok(site
+            .cluster
+            .vm("db")
+            .await?
+            .retrying
+            .is_empty()
+            .then_some(()))
+    })
+    .await
 }
 
 #[tokio::test]

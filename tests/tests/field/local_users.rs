@@ -6,13 +6,14 @@ use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use ring::hmac;
 use serde_json::Value;
-use tests::cluster::{PATIENCE, Setup, TestCluster};
+use tests::cluster::{Setup, TestCluster};
 use tests::ctl::{CommandOutput, run_with};
 use tokio::io::AsyncReadExt;
 
-use super::{followers, setup};
+use super::followers;
 
 /// The spaces belong to it.
 const PASSWORD: &str = " correct hörse battery ";
@@ -136,11 +137,7 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
     const LOGIN: &str = "login --password-file ~/plain";
     const ADVICE: &str = "try: clusterctl login";
     // The second of two nodes has no vote.
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 2,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     let (leader, learners) = followers(&cluster).await?;
     let home = Workstation::of_ann(&cluster, &learners[0]).await?;
     let create = "vm create web --no-start --tag shop";
@@ -189,11 +186,7 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let (home, token) = (Workstation::new()?, cluster.local.token()?);
     let address = address(&cluster, "n1")?;
     let add = home.expand("user add ann --role admin --require-totp --password-file ~/plain");

@@ -7,19 +7,19 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clusterctl::local::{processes_of, program};
+use host_util::testing::wait_until;
 use nbd::NbdDisk;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::VolumeView;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::faults::kill;
 use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::{ctl, ensure_data};
+use tests::ctl;
 use tokio::net::UnixStream;
 
 use super::exports::export;
 use super::recovery::start_successor_on;
-use super::{alert, alert_ends, setup};
+use super::{alert, alert_ends};
 
 const MIB: u64 = 1 << 20;
 
@@ -56,7 +56,7 @@ impl Lun {
 }
 
 async fn start(nodes: u8, lun: &Lun) -> anyhow::Result<TestCluster> {
-    let cluster = TestCluster::start(Setup { nodes, ..setup() }).await?;
+    let cluster = TestCluster::start(Setup::nodes(nodes)).await?;
     let add = format!("volume add san {}", lun.url());
     cluster.does(&add).await?;
     Ok(cluster)
@@ -107,7 +107,7 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
     tokio::try_join!(write, grow)?;
     alert_ends(&cluster, "storage-refuses").await?;
     for number in 0..BLOCKS {
-        ensure_data!(disk.read(number * MIB, 4096).await? == block(number));
+        ensure!(disk.read(number * MIB, 4096).await? == block(number));
     }
     cluster.does("vm prepare more").await?;
     lun.check().await?.ended(0).map(drop)
@@ -126,7 +126,7 @@ async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
     cluster.wait_progress("db").await?;
     cluster.migrate("db", "n2").await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
+    ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
 
     start_successor_on(&mut cluster, lun.url()).await?;
     let (token, socket) = (
@@ -140,7 +140,7 @@ async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
         .kill_on_drop(true)
         .spawn()?;
     let connected = async || Ok(UnixStream::connect(&socket).await.ok());
-    let disk = NbdDisk::connect(cluster.wait("the export", connected).await?, "").await?;
+    let disk = NbdDisk::connect(wait_until("the export", connected).await?, "").await?;
     let content = disk.read(0, on_lun("db").disk_bytes as u32).await?;
     check_blocks(&content, id, cluster.witness("db")?)?;
 
@@ -153,11 +153,7 @@ async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
 async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
     let lun = Lun::new(512)?;
     let cluster = start(1, &lun).await?;
-    let other = TestCluster::start(Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await?;
+    let other = TestCluster::start(Setup::default()).await?;
     let add = format!("volume add san {}", lun.url());
     other.refuses(&add, "another cluster").await?;
 
@@ -168,7 +164,7 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
         let before = used.file.metadata()?.modified()?;
         let add = format!("volume add used {}", used.url());
         cluster.refuses(&add, "has data at byte").await?;
-        ensure_data!(used.file.metadata()?.modified()? == before);
+        ensure!(used.file.metadata()?.modified()? == before);
     }
 
     cluster

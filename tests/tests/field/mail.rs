@@ -5,7 +5,8 @@ mod server;
 use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
 
 use self::server::{PASSWORD, Server, USER};
 
@@ -29,7 +30,7 @@ async fn configure(cluster: &TestCluster, server: &Server) -> anyhow::Result<()>
 
 async fn wait_mail(cluster: &TestCluster, server: &Server, text: &str) -> anyhow::Result<String> {
     let look = async || Ok(server.mails_with(text).pop());
-    let found = cluster.wait(text, look).await;
+    let found = wait_until(text, look).await;
     if found.is_err() {
         let status = cluster.ctl(&["status"]).await?;
         println!("{}\n{}", status.out, server.mails_with("").join("\n"));
@@ -39,11 +40,10 @@ async fn wait_mail(cluster: &TestCluster, server: &Server, text: &str) -> anyhow
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
-    let setup = Setup {
-        nodes: 1,
-        ..super::setup()
-    };
-    let (cluster, server) = (TestCluster::start(setup).await?, Server::start()?);
+    let (cluster, server) = (
+        TestCluster::start(Setup::default()).await?,
+        Server::start()?,
+    );
     cluster.refuses("mail test", "E-NOTFOUND").await?;
     configure(&cluster, &server).await?;
     cluster.does("-y ha disarm").await?;
@@ -93,11 +93,10 @@ async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: waits for several alerts and retries"]
 async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Result<()> {
-    let setup = Setup {
-        nodes: 5,
-        ..super::setup()
-    };
-    let (mut cluster, server) = (TestCluster::start(setup).await?, Server::start()?);
+    let (mut cluster, server) = (
+        TestCluster::start(Setup::new(5, Leases::Fast)).await?,
+        Server::start()?,
+    );
     configure(&cluster, &server).await?;
     server.inbox.is_closed.store(true, Ordering::SeqCst);
     cluster.does("-y ha disarm").await?;
@@ -105,7 +104,7 @@ async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Res
         let alerts = super::alerts(&cluster, "part-failing").await?;
         Ok(alerts.into_iter().find(|it| it.contains("alert mail")))
     };
-    let alert = cluster.wait("an alert about mail", is_failing).await?;
+    let alert = wait_until("an alert about mail", is_failing).await?;
     ensure!(alert.contains("closed"), "{alert}");
     server.inbox.is_closed.store(false, Ordering::SeqCst);
     wait_mail(&cluster, &server, "ALERT ha-disarmed").await?;

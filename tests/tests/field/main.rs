@@ -13,11 +13,13 @@ mod clocks;
 mod cloud_image;
 mod compat;
 mod contexts;
+mod damaged_bases;
 mod data_safety;
 mod devices;
 mod directory;
 mod drain_waits;
 mod exports;
+mod fenced_luns;
 mod fences;
 mod generated_requests;
 mod guests;
@@ -30,6 +32,7 @@ mod knfsd;
 mod local_users;
 mod luns;
 mod mail;
+mod main_job;
 mod members;
 mod migrations;
 mod network_faults;
@@ -56,33 +59,27 @@ mod storage_moves;
 mod system_disk;
 mod teams;
 mod templates;
+mod test_guest;
 mod thin_images;
 mod trash;
 mod typed_input;
 mod uplinks;
 mod usage_history;
 mod vm_edits;
+mod vm_ids;
 mod watchdogs;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::Signal;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::NodeState;
 use serde_json::Value;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster};
-
-/// Returns a setup without relays, for tests that cut no links.
-fn setup() -> Setup {
-    Setup {
-        relay: false,
-        ..Setup::default()
-    }
-}
+use tests::cluster::TestCluster;
 
 async fn status(cluster: &TestCluster) -> anyhow::Result<Value> {
     cluster.ctl(&["status", "-o", "json"]).await?.json()
@@ -99,20 +96,18 @@ async fn alerts(cluster: &TestCluster, kind: &str) -> anyhow::Result<Vec<String>
 
 /// Waits for an alert of that kind.
 async fn alert(cluster: &TestCluster, kind: &str) -> anyhow::Result<String> {
-    cluster
-        .wait(&format!("the alert {kind}"), async || {
-            Ok(alerts(cluster, kind).await?.into_iter().next())
-        })
-        .await
+    wait_until(&format!("the alert {kind}"), async || {
+        Ok(alerts(cluster, kind).await?.into_iter().next())
+    })
+    .await
 }
 
 /// Waits until there is no alert of that kind.
 async fn alert_ends(cluster: &TestCluster, kind: &str) -> anyhow::Result<()> {
-    cluster
-        .wait(&format!("the end of the alert {kind}"), async || {
-            Ok(alerts(cluster, kind).await?.is_empty().then_some(()))
-        })
-        .await
+    wait_until(&format!("the end of the alert {kind}"), async || {
+        Ok(alerts(cluster, kind).await?.is_empty().then_some(()))
+    })
+    .await
 }
 
 /// Returns the leader and the followers.
@@ -126,15 +121,14 @@ async fn followers(cluster: &TestCluster) -> anyhow::Result<(String, Vec<String>
 }
 
 async fn wait_state(cluster: &TestCluster, node: &str, state: NodeState) -> anyhow::Result<()> {
-    cluster
-        .wait(&format!("{node} {state}"), async || {
-            let nodes = cluster.nodes().await?;
-            let there = nodes
-                .iter()
-                .any(|one| one.name == node && one.state() == state);
-            Ok(there.then_some(()))
-        })
-        .await
+    wait_until(&format!("{node} {state}"), async || {
+        let nodes = cluster.nodes().await?;
+        let there = nodes
+            .iter()
+            .any(|one| one.name == node && one.state() == state);
+        Ok(there.then_some(()))
+    })
+    .await
 }
 
 /// Checks that a disk file holds every block that the VM flushed. Call this before another VM's guest overwrites it.

@@ -6,16 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clusterctl::client::Connection;
 use clusterctl::local::Member;
+use host_util::testing::wait_until;
 use proto::admin::{NodeJoinRequest, NodeState};
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl;
+use tokio::net::UnixStream;
 
 use super::recovery::clusterd_on;
-use super::{SmallTmpfs, alert, alerts, followers, setup, status, wait_state};
+use super::{SmallTmpfs, alert, alerts, followers, status, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_removal_preserves_the_quorum() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (leader, others) = followers(&cluster).await?;
     let [dead, live] = &others[..] else {
         anyhow::bail!("three nodes, not {others:?}")
@@ -42,29 +44,27 @@ async fn node_removal_preserves_the_quorum() -> anyhow::Result<()> {
         .ctl(&["-y", "node", "remove", &leader])
         .await?
         .ended(0)?;
-    let left = cluster
-        .wait("a cluster of one", async || {
-            let output = cluster
-                .ctl_at(live, &["status", "-o", "json"])
-                .await?
-                .json()?;
-            let alone = output["voters"] == serde_json::json!([live]) && output["nodes_all"] == 1;
-            Ok((alone && output["quorum"] == true).then_some(output))
-        })
-        .await?;
+    let left = wait_until("a cluster of one", async || {
+        let output = cluster
+            .ctl_at(live, &["status", "-o", "json"])
+            .await?
+            .json()?;
+        let alone = output["voters"] == serde_json::json!([live]) && output["nodes_all"] == 1;
+        Ok((alone && output["quorum"] == true).then_some(output))
+    })
+    .await?;
     ensure!(left["leader"] == live.as_str(), "{left}");
     // A removed node resets itself and belongs to no cluster.
-    cluster
-        .wait("the former leader idle", async || {
-            let output = cluster.ctl_at(&leader, &["vm", "list"]).await?;
-            Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
-        })
-        .await
+    wait_until("the former leader idle", async || {
+        let output = cluster.ctl_at(&leader, &["vm", "list"]).await?;
+        Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_drained_voter_must_stay_on() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let (_, others) = followers(&cluster).await?;
     let [first, second] = &others[..] else {
         anyhow::bail!("three nodes, not {others:?}")
@@ -85,7 +85,7 @@ async fn second_drained_voter_must_stay_on() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flapping_node_is_quarantined() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (_, others) = followers(&cluster).await?;
     let flaps = cluster.local.index_of(&others[0])?;
     cluster
@@ -120,7 +120,11 @@ async fn flapping_node_is_quarantined() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Short)
+    })
+    .await?;
     let (leader, others) = followers(&cluster).await?;
     let [blocked, drained] = &others[..] else {
         anyhow::bail!("{others:?} are not two followers");
@@ -133,13 +137,12 @@ async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
     cluster.relay.block_inbound(cluster.ip(blocked));
     // Its replica lags only once the log has grown.
     ctl(&format!("drain {drained} --yes")).await?;
-    let status = cluster
-        .wait("the alert", async || {
-            let status = ctl("status -o json").await?.json()?;
-            let alerts = status["alerts"].to_string();
-            Ok(alerts.contains("cannot renew its lease").then_some(status))
-        })
-        .await?;
+    let status = wait_until("the alert", async || {
+        let status = ctl("status -o json").await?.json()?;
+        let alerts = status["alerts"].to_string();
+        Ok(alerts.contains("cannot renew its lease").then_some(status))
+    })
+    .await?;
     ensure!(
         status["nodes_up"] == 2 && status["tolerates_one_loss"] == false,
         "{status}"
@@ -153,18 +156,17 @@ async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
     }
 
     cluster.relay.heal_all();
-    cluster
-        .wait("the node's recovery", async || {
-            let status = ctl("status -o json").await?.json()?;
-            Ok((status["nodes_up"] == 3 && status["tolerates_one_loss"] == true).then_some(()))
-        })
-        .await
+    wait_until("the node's recovery", async || {
+        let status = ctl("status -o json").await?.json()?;
+        Ok((status["nodes_up"] == 3 && status["tolerates_one_loss"] == true).then_some(()))
+    })
+    .await
 }
 
 /// Interrupts a join with a single-use token at several points, by killing the daemon or by cancelling the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_join_can_be_repeated() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let plan = &cluster.local.plan;
     let fourth = Member {
         name: "n4".into(),
@@ -199,25 +201,23 @@ async fn interrupted_join_can_be_repeated() -> anyhow::Result<()> {
             cluster.local.start_node(3)?;
         }
         // Either the node has joined, or the same token still works.
-        cluster
-            .wait("the same line", async || {
-                let mut joining = cluster.local.connect_socket(3).await?;
-                let again = joining.api.node_join(request(token)).await;
-                let there = |status: &tonic::Status| status.message().contains("cluster");
-                Ok((again.is_ok() || again.is_err_and(|why| there(&why))).then_some(()))
-            })
-            .await?;
+        wait_until("the same line", async || {
+            let mut joining = cluster.local.connect_socket(3).await?;
+            let again = joining.api.node_join(request(token)).await;
+            let there = |status: &tonic::Status| status.message().contains("cluster");
+            Ok((again.is_ok() || again.is_err_and(|why| there(&why))).then_some(()))
+        })
+        .await?;
         wait_state(&cluster, "n4", NodeState::Up).await?;
         cluster
             .ctl(&["-y", "node", "remove", "n4"])
             .await?
             .ended(0)?;
-        cluster
-            .wait("its going", async || {
-                let nodes = cluster.nodes().await?;
-                Ok((nodes.len() == 3).then_some(()))
-            })
-            .await?;
+        wait_until("its going", async || {
+            let nodes = cluster.nodes().await?;
+            Ok((nodes.len() == 3).then_some(()))
+        })
+        .await?;
         cluster.local.kill_node(3);
         std::fs::remove_dir_all(&cluster.local.nodes[3].folder)?;
     }
@@ -226,7 +226,7 @@ async fn interrupted_join_can_be_repeated() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_can_change_its_address() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let (leader, others) = followers(&cluster).await?;
     let at = cluster.local.index_of(&others[0])?;
     cluster.local.kill_node(at);
@@ -237,17 +237,16 @@ async fn node_can_change_its_address() -> anyhow::Result<()> {
     let enter = enter.map(str::to_owned).to_vec();
     cluster.local.plan.enter.insert(others[0].clone(), enter);
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the new address", async || {
-            let nodes = cluster.nodes().await?;
-            let there = nodes.iter().any(|node| {
-                node.name == others[0]
-                    && node.state() == NodeState::Up
-                    && node.address.starts_with(&new.to_string())
-            });
-            Ok(there.then_some(()))
-        })
-        .await?;
+    wait_until("the new address", async || {
+        let nodes = cluster.nodes().await?;
+        let there = nodes.iter().any(|node| {
+            node.name == others[0]
+                && node.state() == NodeState::Up
+                && node.address.starts_with(&new.to_string())
+        });
+        Ok(there.then_some(()))
+    })
+    .await?;
     // The node votes from its new address.
     cluster.local.kill_node(cluster.local.index_of(&others[1])?);
     let create = ["vm", "create", "v", "--no-start"];
@@ -260,7 +259,7 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let (_, others) = followers(&cluster).await?;
     let at = cluster.local.index_of(&others[0])?;
     cluster.local.kill_node(at);
@@ -272,36 +271,33 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
     cluster.local.start_node(at)?;
     wait_state(&cluster, &others[0], NodeState::Up).await?;
     let reserve = folder.join("reserve");
-    cluster
-        .wait("room kept for the log", async || {
-            Ok((reserve.metadata().is_ok_and(|it| it.len() == 64 << 20)).then_some(()))
-        })
-        .await?;
+    wait_until("room kept for the log", async || {
+        Ok((reserve.metadata().is_ok_and(|it| it.len() == 64 << 20)).then_some(()))
+    })
+    .await?;
 
     let fill = folder.join("fill");
     let mut filling = std::fs::File::create(&fill)?;
     while filling.write_all(&[1; 1 << 20]).is_ok() {}
     filling.set_len(filling.metadata()?.len() - (12 << 20))?;
     // The space that the node gains from its reserve must not end the alert.
-    cluster
-        .wait("half of the reserve released", async || {
-            Ok((reserve.metadata()?.len() == 32 << 20).then_some(()))
-        })
-        .await?;
+    wait_until("half of the reserve released", async || {
+        Ok((reserve.metadata()?.len() == 32 << 20).then_some(()))
+    })
+    .await?;
     let used = clusterd::check::host::disk_permille(&folder);
     ensure!(used >= 900, "{used}");
     let told = alert(&cluster, "disk-full").await?;
     ensure!(told.contains(&others[0]), "{told}");
     drop(filling);
     std::fs::remove_file(&fill)?;
-    cluster
-        .wait("the alert to end", async || {
-            Ok(alerts(&cluster, "disk-full")
-                .await?
-                .is_empty()
-                .then_some(()))
-        })
-        .await?;
+    wait_until("the alert to end", async || {
+        Ok(alerts(&cluster, "disk-full")
+            .await?
+            .is_empty()
+            .then_some(()))
+    })
+    .await?;
     cluster.local.kill_node(at);
     drop(small);
     Ok(())
@@ -334,14 +330,10 @@ async fn node_is_reachable_over_ipv6() -> anyhow::Result<()> {
         .kill_on_drop(true)
         .spawn()?;
     let socket = folder.path().join("clusterd.sock");
-    let there = async {
-        while !socket.exists() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), there)
-        .await
-        .context("its socket")?;
+    wait_until("its socket", async || {
+        Ok(UnixStream::connect(&socket).await.ok())
+    })
+    .await?;
     let at = socket.display().to_string();
     let ask = |words: &'static [&'static str]| {
         let at = at.clone();
@@ -364,11 +356,7 @@ async fn node_is_reachable_over_ipv6() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_survive_losing_the_learner() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 2,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     let (leader, others) = followers(&cluster).await?;
     let status = status(&cluster).await?;
     ensure!(status["voters"] == serde_json::json!([leader]), "{status}");
@@ -414,10 +402,6 @@ pub(super) async fn wipe_and_rejoin(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_is_told_how_to_rejoin() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 2,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::new(2, Leases::Short)).await?;
     wipe_and_rejoin(&mut cluster, "n2", "voter").await
 }

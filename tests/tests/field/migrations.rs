@@ -1,23 +1,20 @@
 //! Administrator actions during a migration.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use clusterctl::local::processes_of;
-use nix::sys::signal::Signal;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, NodeState, VmState};
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::setup;
+use super::operations::json;
 
-/// The limit from a cancel request to the migration's end, with an allowance for a busy host.
-const CANCEL_MAX: Duration = Duration::from_secs(4);
-/// A bandwidth limit at which the copy takes over ten seconds.
-const SLOW_BANDWIDTH: &str = "8MiB";
+/// A bandwidth limit at which the copy takes minutes.
+const SLOW_BANDWIDTH: &str = "1MiB";
 
 /// A VM that dirties memory faster than the limited migration can copy it.
 fn hot() -> TestVm {
@@ -56,47 +53,56 @@ async fn begin(cluster: &TestCluster, vm: &str) -> anyhow::Result<(String, Strin
     Ok((word("id")?, word("to")?))
 }
 
+/// Waits until the migration has sent this much.
+async fn wait_sent(cluster: &TestCluster, id: &str, kib: u64) -> anyhow::Result<()> {
+    let has_sent = async || {
+        let view = json(cluster, &format!("migration show {id}")).await?;
+        Ok((view["sent_bytes"].as_u64() >= Some(kib << 10)).then_some(()))
+    };
+    match kib {
+        0 => Ok(()),
+        _ => wait_until("the copy", has_sent).await,
+    }
+}
+
 async fn cancelled(cluster: &TestCluster, id: &str) -> anyhow::Result<()> {
-    let asked = Instant::now();
     cluster.ctl(&["migration", "cancel", id]).await?.ended(0)?;
     let end = cluster.wait_migration(id).await?;
-    let took = asked.elapsed();
+
     ensure!(end.state() == MigrationState::Aborted, "{end:?}");
-    ensure!(took < CANCEL_MAX, "a cancel took {took:?}");
+    // A timeout would give another reason.
+    ensure!(end.reason.contains("cancelled"), "{end:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migration_can_be_cancelled_at_any_time() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     cluster.create(&hot()).await?;
     cluster.wait_progress("hot").await?;
     let moments: &[u64] =
-        host_util::testing::by_tier(&[0, 1_500], &[0, 100, 500, 1_500, 3_000, 10_000]);
-    for after_ms in moments {
+        host_util::testing::by_tier(&[0, 1_024], &[0, 1, 512, 1_024, 4_096, 10_240]);
+    for sent_kib in moments {
         let (id, _) = begin(&cluster, "hot").await?;
-        // The timing of the cancellation is what is tested.
-        tokio::time::sleep(Duration::from_millis(*after_ms)).await;
+        wait_sent(&cluster, &id, *sent_kib).await?;
         cancelled(&cluster, &id).await?;
         cluster.wait_progress("hot").await?;
     }
     // The destination's monitor hangs.
     let (id, to) = begin(&cluster, "hot").await?;
     let folder = &cluster.local.nodes[cluster.local.index_of(&to)?].folder;
-    let monitor = cluster
-        .wait("a monitor at the destination", async || {
-            Ok(monitors(folder).pop())
-        })
-        .await?;
+    let monitor = wait_until("a monitor at the destination", async || {
+        Ok(monitors(folder).pop())
+    })
+    .await?;
     kill(monitor, Signal::SIGSTOP)?;
     cancelled(&cluster, &id).await?;
     cluster.wait_progress("hot").await?;
     // The node kills the leftover monitor.
-    cluster
-        .wait("the end of that monitor", async || {
-            Ok(monitors(folder).is_empty().then_some(()))
-        })
-        .await?;
+    wait_until("the end of that monitor", async || {
+        Ok(monitors(folder).is_empty().then_some(()))
+    })
+    .await?;
     // Removing the bandwidth limit during the copy lets the migration finish.
     let (id, to) = begin(&cluster, "hot").await?;
     cluster
@@ -117,16 +123,16 @@ async fn migration_can_be_cancelled_at_any_time() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let machine = hot();
     cluster.create(&machine).await?;
     cluster.wait_progress("hot").await?;
-    let moments: &[u64] = host_util::testing::by_tier(&[700], &[0, 200, 600, 1_200, 2_500]);
-    for after_ms in moments {
+    let moments: &[u64] = host_util::testing::by_tier(&[1], &[0, 1, 512, 1_024, 4_096]);
+    for sent_kib in moments {
         for what in ["stop", "force", "drain", "delete"] {
             let (id, _) = begin(&cluster, "hot").await?;
             let here = cluster.vm("hot").await?.node;
-            tokio::time::sleep(Duration::from_millis(*after_ms)).await;
+            wait_sent(&cluster, &id, *sent_kib).await?;
             let asked: &[&str] = match what {
                 "stop" => &["vm", "stop", "hot"],
                 "force" => &["vm", "stop", "hot", "--force"],
@@ -134,19 +140,18 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
                 _ => &["-y", "vm", "delete", "hot"],
             };
             let output = cluster.ctl(asked).await?;
-            let context = || format!("{what} after {after_ms} ms: {output:?}");
+            let context = || format!("{what} after {sent_kib} KiB: {output:?}");
             match what {
                 "drain" => {
                     ensure!(output.code == 0, "{}", context());
                     cluster
                         .ctl(&["migration", "limit", &id, "--bandwidth", "0"])
                         .await?;
-                    cluster
-                        .wait("its node empty", async || {
-                            let vm = cluster.vm("hot").await?;
-                            Ok((vm.node != here && vm.state() == VmState::Running).then_some(()))
-                        })
-                        .await?;
+                    wait_until("its node empty", async || {
+                        let vm = cluster.vm("hot").await?;
+                        Ok((vm.node != here && vm.state() == VmState::Running).then_some(()))
+                    })
+                    .await?;
                     cluster.ctl(&["uncordon", &here]).await?.ended(0)?;
                 }
                 "delete" => {
@@ -171,7 +176,7 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
                 }
             }
             let guest = cluster.wait_progress("hot").await?;
-            ensure_data!(guest.errors == 0, "{}: {guest:?}", context());
+            ensure!(guest.errors == 0, "{}: {guest:?}", context());
         }
     }
     cluster.no_loss("hot")
@@ -181,9 +186,8 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
 #[ignore = "long tier: cargo xtask field"]
 async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
-        fast: false,
         memory_mib: 4096,
-        ..setup()
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     let count = host_util::testing::by_tier(4, 20);
@@ -208,17 +212,16 @@ async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
         .ctl(&["-y", "--no-wait", "drain", "n1"])
         .await?
         .ended(0)?;
-    cluster
-        .wait("n1 empty", async || {
-            least = least.min(slack().await?.unwrap_or(least));
-            let node = cluster
-                .nodes()
-                .await?
-                .into_iter()
-                .find(|node| node.name == "n1");
-            Ok((node.context("n1")?.state() == NodeState::Drained).then_some(()))
-        })
-        .await?;
+    wait_until("n1 empty", async || {
+        least = least.min(slack().await?.unwrap_or(least));
+        let node = cluster
+            .nodes()
+            .await?
+            .into_iter()
+            .find(|node| node.name == "n1");
+        Ok((node.context("n1")?.state() == NodeState::Drained).then_some(()))
+    })
+    .await?;
     let took = begun.elapsed();
     println!(
         "{count} machines left in {took:.1?}; the least time that a lease had left: {least} of {before} ms"

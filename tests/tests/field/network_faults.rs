@@ -7,6 +7,7 @@ mod volumes;
 
 use std::time::Duration;
 
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, NodeView};
 use tests::chaos::network::{self, Network, NetworkFault, Traffic};
 use tests::network_lab::{self, Guests, NODES, NetworkLab, others};
@@ -65,7 +66,7 @@ async fn wait_shown(lab: &NetworkLab, node: &str, state: NodeState) -> anyhow::R
 async fn wait_recovered(lab: &NetworkLab) -> anyhow::Result<()> {
     for node in NODES {
         let commits = async || Ok(Some(lab.does_at(node, "cluster set losses_max=200").await?));
-        lab.cluster.wait("a quorum", commits).await?;
+        wait_until("a quorum", commits).await?;
     }
     let are_up = |nodes: &[NodeView]| nodes.iter().all(|it| it.state() == NodeState::Up);
     lab.wait_nodes(NODES[0], "all nodes up", are_up).await

@@ -1,22 +1,18 @@
 //! Source ports and failing operations, on the embedded NFS server. `knfsd` has the slower tests with a kernel server.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use nix::sys::signal::Signal;
 use tests::cluster::{Setup, TestCluster, TestVm};
 
-use super::{alert, alerts, files, setup, signal_nfs};
+use super::{alert, alerts, files, signal_nfs};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn monitor_reconnects_from_a_reserved_port() -> anyhow::Result<()> {
     if !tests::all_or_skip("reserved ports") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 1,
-        fast: false,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let before = cluster.create(&TestVm::small("db")).await?;
     ensure_reserved_ports(&cluster)?;
     signal_nfs(&cluster, Signal::SIGKILL)?;
@@ -24,12 +20,7 @@ async fn monitor_reconnects_from_a_reserved_port() -> anyhow::Result<()> {
     cluster.local.start_node(0)?;
     alert(&cluster, "volume-silent").await?;
     cluster.local.start_nfs()?;
-    let flushed = cluster.witness("db")?;
-    cluster
-        .wait("a flush", async || {
-            Ok((cluster.witness("db")? > flushed).then_some(()))
-        })
-        .await?;
+    cluster.wait_flush("db").await?;
     cluster.wait_progress("db").await?;
     ensure!(cluster.vm("db").await?.monitor_pid == before.monitor_pid);
     ensure_reserved_ports(&cluster)
@@ -59,12 +50,7 @@ fn ensure_reserved_ports(cluster: &TestCluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retried_operations_show_their_cause() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        nodes: 1,
-        fast: false,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     for name in ["db", "old"] {
         cluster.create(&TestVm::small(name)).await?;
     }
@@ -77,22 +63,20 @@ async fn retried_operations_show_their_cause() -> anyhow::Result<()> {
         ("why vm/db", "that the server is running"),
         ("status -o json", "n1 keeps retrying 2 operations"),
     ] {
-        cluster
-            .wait(command, async || {
-                Ok(cluster
-                    .does(command)
-                    .await?
-                    .contains(expected)
-                    .then_some(()))
-            })
-            .await?;
+        wait_until(command, async || {
+            Ok(cluster
+                .does(command)
+                .await?
+                .contains(expected)
+                .then_some(()))
+        })
+        .await?;
     }
     cluster.local.start_nfs()?;
-    cluster
-        .wait("both operations", async || {
-            let done = cluster.vm("db").await?.disks[0].size_bytes == 32 << 20
-                && files(&cluster)?.len() == 1;
-            Ok((done && alerts(&cluster, "operation-failing").await?.is_empty()).then_some(()))
-        })
-        .await
+    wait_until("both operations", async || {
+        let done =
+            cluster.vm("db").await?.disks[0].size_bytes == 32 << 20 && files(&cluster)?.len() == 1;
+        Ok((done && alerts(&cluster, "operation-failing").await?.is_empty()).then_some(()))
+    })
+    .await
 }

@@ -1,11 +1,9 @@
 //! Operations survive their client, their node and the leader, and leave nothing behind.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use serde_json::Value;
-use tests::cluster::TestCluster;
-use tests::ensure_data;
-
-use super::setup;
+use tests::cluster::{Leases, Setup, TestCluster};
 
 pub async fn json(cluster: &TestCluster, line: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(
@@ -48,7 +46,7 @@ pub async fn running(
     condition: fn(&Value) -> bool,
 ) -> anyhow::Result<Value> {
     let what = format!("a running {kind}");
-    let found = cluster.wait(&what, async || {
+    let found = wait_until(&what, async || {
         let all = json(cluster, "operation list").await?;
         let mut all = all.as_array().context("a list")?.iter();
         Ok(all
@@ -67,7 +65,7 @@ pub fn text<'v>(value: &'v Value, key: &str) -> &'v str {
 }
 
 async fn assert_no_leaks(cluster: &TestCluster, vm: &str) -> anyhow::Result<()> {
-    let clean = cluster.wait("temporary files and snapshots to disappear", async || {
+    let clean = wait_until("temporary files and snapshots to disappear", async || {
         let files = json(cluster, "volume files vol-a").await?;
         let files = files.as_array().context("a list")?;
         let snapshots = cluster.vm(vm).await?.snapshots;
@@ -85,7 +83,7 @@ async fn assert_no_leaks(cluster: &TestCluster, vm: &str) -> anyhow::Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operations_outlive_their_client_and_node() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     arm_all(&cluster, "operation.after_disk=hold")?;
     let mut client = cluster.ctl_open(&["vm", "clone", "db", "copy", "--no-start"])?;
@@ -109,18 +107,17 @@ async fn operations_outlive_their_client_and_node() -> anyhow::Result<()> {
     arm_all(&cluster, "")?;
     for operation in [&clone, &backup] {
         let wait = format!("operation wait {}", text(operation, "id"));
-        cluster
-            .wait("the operation", async || {
-                Ok(Some(cluster.does(&wait).await?))
-            })
-            .await?;
+        wait_until("the operation", async || {
+            Ok(Some(cluster.does(&wait).await?))
+        })
+        .await?;
     }
     let restore = format!("vm restore {} --from-volume vol-a", text(&backup, "backup"));
     cluster
         .does(&format!("{restore} --name restored --no-start"))
         .await?;
-    ensure_data!(contents(&cluster, "copy").await? == expected);
-    ensure_data!(contents(&cluster, "restored").await? == expected);
+    ensure!(contents(&cluster, "copy").await? == expected);
+    ensure!(contents(&cluster, "restored").await? == expected);
     let audit = json(&cluster, "audit").await?.to_string();
     for call in ["VmClone", "VmBackupCreate", "VmRestore"] {
         ensure!(audit.matches(call).count() == 1, "{call}: {audit}");
@@ -131,7 +128,7 @@ async fn operations_outlive_their_client_and_node() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     arm_all(&cluster, "operation.after_disk=hold")?;
     for (kind, line) in [
@@ -164,9 +161,7 @@ async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
             .is_none()
             .then_some(()))
     };
-    cluster
-        .wait("the partial backup to disappear", is_empty)
-        .await?;
+    wait_until("the partial backup to disappear", is_empty).await?;
     ensure!(cluster.vm("db").await?.snapshots.is_empty() && cluster.vm("copy").await.is_err());
 
     let directory = tempfile::tempdir()?;
@@ -191,13 +186,13 @@ async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
     arm_all(&cluster, "")?;
     let output = cluster.ctl(&restore).await?.ended(0)?;
     ensure!(output.err.contains(text(&interrupted, "id")), "{output:?}");
-    ensure_data!(contents(&cluster, "restored").await? == expected);
+    ensure!(contents(&cluster, "restored").await? == expected);
     assert_no_leaks(&cluster, "db").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offline_storage_move_keeps_snapshots() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let expected = stopped_vm(&cluster, "db").await?;
     cluster.does("vm snapshot create db before").await?;
     cluster.start_vm("db").await?;
@@ -217,9 +212,9 @@ async fn offline_storage_move_keeps_snapshots() -> anyhow::Result<()> {
             .does(&format!("vm move-storage db --to-volume {volume}"))
             .await?;
     }
-    ensure_data!(contents(&cluster, "db").await? == latest);
+    ensure!(contents(&cluster, "db").await? == latest);
     cluster.does("-y vm snapshot revert db before").await?;
     cluster.does("vm export db --run true").await?;
-    ensure_data!(contents(&cluster, "db").await? == expected);
+    ensure!(contents(&cluster, "db").await? == expected);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Two clusters that both list a VM on a shared volume, or of which neither does.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationView, VmState};
 use tests::cluster::TestCluster;
 use tests::pair::{Pair, SHARED};
@@ -28,7 +29,7 @@ fn recorded_owner(pair: &Pair) -> anyhow::Result<String> {
 async fn is_recorded(pair: &Pair, owner: usize) -> anyhow::Result<()> {
     let remote = pair.0[1 - owner].does("-o json remote list").await?;
     let look = async || Ok(remote.contains(&recorded_owner(pair)?).then_some(()));
-    pair.0[0].wait("the owner record", look).await
+    wait_until("the owner record", look).await
 }
 
 async fn back_up(cluster: &TestCluster, folder: &tempfile::TempDir) -> anyhow::Result<String> {
@@ -107,7 +108,7 @@ async fn a_cluster_restored_from_before_the_share_leaves_the_disks() -> anyhow::
             let held = east.vm("db").await?.held;
             Ok(held.contains("belong to cluster").then_some(()))
         };
-        east.wait("the hold", is_held).await?;
+        wait_until("the hold", is_held).await?;
         east.refuses("-y vm delete db", "vm forget db").await?;
         east.does("-y vm forget db").await?;
         let delete = format!("-y volume delete-file vol-a {file}");
@@ -116,8 +117,7 @@ async fn a_cluster_restored_from_before_the_share_leaves_the_disks() -> anyhow::
             let events = east.does("events --type file.forgotten").await?;
             Ok(events.contains(file).then_some(()))
         };
-        east.wait("the kept file to be forgotten", is_forgotten)
-            .await?;
+        wait_until("the kept file to be forgotten", is_forgotten).await?;
         ensure!(!east.does("volume files vol-a").await?.contains(file));
         west.wait_progress("db").await?;
         ensure!(west.vm("db").await?.token == before.token);

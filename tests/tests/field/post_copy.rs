@@ -1,14 +1,13 @@
 //! Post-copy migration, in which the VM runs on the destination before all its memory has arrived.
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::Signal;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::VmState;
-use tests::cluster::faults::kill;
-use tests::cluster::{TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::{migrations, setup};
+use super::migrations;
 
 /// At this limit the first round takes seconds, during which the guest dirties nearly all its working set again.
 const BANDWIDTH: &str = "3MiB";
@@ -59,11 +58,10 @@ async fn begin_post_copy(cluster: &TestCluster) -> anyhow::Result<Pid> {
 }
 
 async fn wait_event(cluster: &TestCluster, kind: &str, count: usize) -> anyhow::Result<()> {
-    cluster
-        .wait(&format!("{count} × {kind}"), async || {
-            Ok((events(cluster, kind).await? >= count).then_some(()))
-        })
-        .await
+    wait_until(&format!("{count} × {kind}"), async || {
+        Ok((events(cluster, kind).await? >= count).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,37 +71,35 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     if !can_wait_for_pages(test) {
         return Ok(());
     }
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     cluster.create(&hot()).await?;
     let before = cluster.wait_progress("hot").await?;
 
     // Without a fault, the guest continues and the source's monitor exits.
     let source = begin_post_copy(&cluster).await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure_data!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
+    ensure!(guest.steps > before.steps && guest.errors == 0, "{guest:?}");
     wait_event(&cluster, "migration.memory-whole", 1).await?;
-    cluster
-        .wait("the source's end", async || {
-            Ok(kill(source, None).is_err().then_some(()))
-        })
-        .await?;
+    wait_until("the source's end", async || {
+        Ok(kill(source, None).is_err().then_some(()))
+    })
+    .await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
 
     // While the source hangs, the guest is frozen. It then continues unharmed.
     let steps = guest.steps;
     let source = begin_post_copy(&cluster).await?;
     kill(source, Signal::SIGSTOP)?;
-    cluster
-        .wait("a frozen machine", async || {
-            let state = cluster.vm("hot").await?.state();
-            Ok((state == VmState::Frozen).then_some(()))
-        })
-        .await?;
+    wait_until("a frozen machine", async || {
+        let state = cluster.vm("hot").await?.state();
+        Ok((state == VmState::Frozen).then_some(()))
+    })
+    .await?;
     kill(source, Signal::SIGCONT)?;
     wait_event(&cluster, "migration.memory-whole", 2).await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure_data!(guest.steps > steps && guest.errors == 0, "{guest:?}");
+    ensure!(guest.steps > steps && guest.errors == 0, "{guest:?}");
 
     // If the source dies, the VM restarts and finds every flushed block.
     let source = begin_post_copy(&cluster).await?;
@@ -111,7 +107,7 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     wait_event(&cluster, "migration.memory-lost", 1).await?;
     cluster.wait_running("hot").await?;
     let guest = cluster.wait_progress("hot").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     ensure!(events(&cluster, "migration.memory-whole").await? == 2);
     cluster.no_loss("hot")
 }

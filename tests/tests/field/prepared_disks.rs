@@ -1,19 +1,13 @@
 //! The disk files of stopped VMs exist, at their sizes, when the command that asked for them returns.
 
 use anyhow::ensure;
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
-
-use super::setup;
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
 
 const MIB: usize = 1 << 20;
 
 async fn one_node() -> anyhow::Result<TestCluster> {
-    TestCluster::start(Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await
+    TestCluster::start(Setup::default()).await
 }
 
 async fn files(cluster: &TestCluster, vm: &str) -> anyhow::Result<Vec<Vec<u8>>> {
@@ -34,16 +28,16 @@ async fn vm_that_never_ran_has_all_its_files() -> anyhow::Result<()> {
         .does("vm create db --self-check --memory 64 --disk vol-a:4MiB:base --no-start")
         .await?;
     first.resize(4 * MIB, 0);
-    ensure_data!(files(&cluster, "db").await? == [first.clone()]);
+    ensure!(files(&cluster, "db").await? == [first.clone()]);
     cluster.does("-y image delete base").await?;
     cluster.does("vm set db --add-disk vol-a:2MiB").await?;
     for size_mib in [6, 8] {
         cluster.does(&format!("vm resize db {size_mib}MiB")).await?;
         first.resize(size_mib * MIB, 0);
-        ensure_data!(files(&cluster, "db").await? == [first.clone(), vec![0; 2 * MIB]]);
+        ensure!(files(&cluster, "db").await? == [first.clone(), vec![0; 2 * MIB]]);
     }
     cluster.does("vm clone db copy --no-start").await?;
-    ensure_data!(files(&cluster, "copy").await? == files(&cluster, "db").await?);
+    ensure!(files(&cluster, "copy").await? == files(&cluster, "db").await?);
     cluster.does("vm snapshot create db new").await?;
     cluster.start_vm("db").await?;
     Ok(())
@@ -61,18 +55,18 @@ async fn failed_creation_is_reported_and_can_be_repeated() -> anyhow::Result<()>
     std::fs::write(&foreign, "not a disk")?;
     let apply = format!("vm apply --no-start -f {}", file.display());
     cluster.refuses(&apply, "clusterctl vm prepare db").await?;
-    ensure_data!(std::fs::read(&foreign)? == b"not a disk");
+    ensure!(std::fs::read(&foreign)? == b"not a disk");
     let shown = cluster.does("vm show db").await?;
     ensure!(shown.contains("cannot be created"), "{shown}");
     std::fs::remove_file(&foreign)?;
     cluster.does("vm prepare db").await?;
-    ensure_data!(files(&cluster, "db").await? == [vec![0; MIB]]);
+    ensure!(files(&cluster, "db").await? == [vec![0; MIB]]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_of_a_local_volume_are_handled_by_its_node() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let add = format!("volume add own dir:{} --nodes n3", folder.path().display());
     cluster.does(&add).await?;
@@ -94,7 +88,7 @@ async fn files_of_a_local_volume_are_handled_by_its_node() -> anyhow::Result<()>
         let nodes = cluster.does("node list").await?;
         Ok(nodes.contains("lost").then_some(()))
     };
-    cluster.wait("n3 to be lost", is_lost).await?;
+    wait_until("n3 to be lost", is_lost).await?;
     // The directory exists on every node of a test cluster, but only n3 may read it.
     let unreachable = "no online node can reach own";
     cluster.refuses("volume files own", unreachable).await?;
@@ -115,7 +109,7 @@ async fn every_resize_of_a_running_vm_waits_for_its_file() -> anyhow::Result<()>
             .does(&format!("vm resize db {size_mib}MiB --disk 1"))
             .await?;
         ensure!(resized.contains("is now"), "{resized}");
-        ensure_data!(files(&cluster, "db").await?[1].len() == size_mib * MIB);
+        ensure!(files(&cluster, "db").await?[1].len() == size_mib * MIB);
     }
     Ok(())
 }

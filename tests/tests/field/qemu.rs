@@ -18,20 +18,16 @@ mod timeouts;
 mod validation;
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
 use tests::pc::{Status, WORKER_DISK};
 
 const VM: &str = "pc";
 
-/// Starts a cluster with the worker image. It uses the default leases, because an emulated vCPU occupies a whole core.
+/// Starts a cluster with the worker image.
 async fn cluster(setup: Setup) -> anyhow::Result<TestCluster> {
-    let cluster = TestCluster::start(Setup {
-        fast: false,
-        ..setup
-    })
-    .await?;
+    let cluster = TestCluster::start(setup).await?;
     cluster.import_worker().await?;
     Ok(cluster)
 }
@@ -61,9 +57,7 @@ async fn wait_working(cluster: &TestCluster, boots: u64) -> anyhow::Result<Statu
 
 /// Repeats a command in the guest until it succeeds.
 async fn guest_finds(cluster: &TestCluster, command: &str) -> anyhow::Result<String> {
-    cluster
-        .wait(command, async || cluster.shell(VM, command).await.map(Some))
-        .await
+    wait_until(command, async || cluster.shell(VM, command).await.map(Some)).await
 }
 
 /// Kills the VM's node, and checks that the VM restarts elsewhere without data loss.
@@ -75,8 +69,8 @@ async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
         let vm = cluster.vm(VM).await?;
         Ok((vm.node != host && vm.state() == VmState::Running).then_some(()))
     };
-    cluster.wait("the failover", elsewhere).await?;
+    wait_until("the failover", elsewhere).await?;
     let after = wait_working(cluster, before.boots + 1).await?;
-    ensure_data!(after.found >= before.flushed, "{before:?}, then {after:?}");
+    ensure!(after.found >= before.flushed, "{before:?}, then {after:?}");
     Ok(())
 }

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::token::Secret;
 use serde_json::json;
-use tests::cluster::{TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::ctl::{self, CommandOutput};
 
 use super::local_users::Workstation;
-use super::{check_disk, followers, setup, status};
+use super::{check_disk, followers, status};
 
 /// Runs a `clusterd` subcommand on a node's data directory.
 pub(super) async fn clusterd_on(
@@ -51,29 +52,27 @@ async fn recover_alone(
     let confirmed = [&recover[..], &["--hosts-are-off", "--confirm", words]].concat();
     clusterd_on(cluster, left, &confirmed).await?.ended(0)?;
     cluster.local.start_node(cluster.local.index_of(left)?)?;
-    cluster
-        .wait("the one that is left", async || {
-            let output = cluster.ctl_at(left, &["status", "-o", "json"]).await?;
-            let alone = output.code == 0 && output.json()?["nodes_all"] == 1;
-            Ok(alone.then_some(()))
-        })
-        .await
+    wait_until("the one that is left", async || {
+        let output = cluster.ctl_at(left, &["status", "-o", "json"]).await?;
+        let alone = output.code == 0 && output.json()?["nodes_all"] == 1;
+        Ok(alone.then_some(()))
+    })
+    .await
 }
 
 /// Restarts a node that recovery removed, and waits until it has left the cluster.
 async fn wait_evicted(cluster: &mut TestCluster, node: &str) -> anyhow::Result<()> {
     cluster.local.start_node(cluster.local.index_of(node)?)?;
-    cluster
-        .wait("the one that was gone idle", async || {
-            let output = cluster.ctl_at(node, &["vm", "list"]).await?;
-            Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
-        })
-        .await
+    wait_until("the one that was gone idle", async || {
+        let output = cluster.ctl_at(node, &["vm", "list"]).await?;
+        Ok(output.refuses_with(&["not in a cluster"]).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (left, others) = followers(&cluster).await?;
     for name in ["first", "second"] {
         let create = ["vm", "create", name, "--disk", "vol-a:1MiB", "--no-start"];
@@ -92,7 +91,7 @@ async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sole_survivor_runs_all_vms() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (left, others) = followers(&cluster).await?;
     for (name, node) in [("here", &left), ("there", &others[0])] {
         cluster.create_on(&TestVm::small(name), Some(node)).await?;
@@ -134,7 +133,7 @@ pub(super) async fn restore(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     let early = [
@@ -173,7 +172,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     cluster.create(&TestVm::small("early")).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
@@ -188,12 +187,11 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     cluster.migrate("early", to).await?;
     let output = restore(&mut cluster, &backup).await?;
     ensure!(output.out.contains("1 VM"), "{output:?}");
-    cluster
-        .wait("a question whose its disk is", async || {
-            let held = cluster.vm("early").await?.held;
-            Ok(held.contains("--accept-disks").then_some(()))
-        })
-        .await?;
+    wait_until("a question whose its disk is", async || {
+        let held = cluster.vm("early").await?.held;
+        Ok(held.contains("--accept-disks").then_some(()))
+    })
+    .await?;
     let accept = ["vm", "set", "early", "--accept-disks"];
     cluster.ctl(&accept).await?.ended(0)?;
     // The VM can use its disk again.
@@ -280,7 +278,7 @@ pub(super) async fn start_successor_with(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_takes_over_the_volume() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let before = status(&cluster).await?;
     start_successor(&mut cluster).await?;
     let after = status(&cluster).await?;
@@ -297,7 +295,7 @@ async fn successor_takes_over_the_volume() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_runs_the_old_vms() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let id = cluster.create(&TestVm::small("first")).await?.id;
     start_successor(&mut cluster).await?;
     let scan = [
@@ -331,7 +329,7 @@ fn copy_folder(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let (leader, others) = followers(&cluster).await?;
     let [behind, old] = &others[..] else {
         anyhow::bail!("three nodes, not {others:?}")
@@ -360,21 +358,19 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
     cluster.local.start_node(behind_at)?;
     cluster.local.start_node(old_at)?;
     let log = folder.join("clusterd.log");
-    cluster
-        .wait("the refusal", async || {
-            let output = std::fs::read_to_string(&log)?;
-            Ok(output.contains("may be an outdated copy").then_some(()))
-        })
-        .await?;
+    wait_until("the refusal", async || {
+        let output = std::fs::read_to_string(&log)?;
+        Ok(output.contains("may be an outdated copy").then_some(()))
+    })
+    .await?;
     cluster.local.nodes[old_at].pid = 0;
     cluster.local.start_node(leader_at)?;
     for number in 0..5 {
         let name = format!("vm-{number}");
-        cluster
-            .wait(&name, async || {
-                Ok((cluster.ctl(&["vm", "show", &name]).await?.code == 0).then_some(()))
-            })
-            .await?;
+        wait_until(&name, async || {
+            Ok((cluster.ctl(&["vm", "show", &name]).await?.code == 0).then_some(()))
+        })
+        .await?;
     }
     clusterd_on(&cluster, old, &["begin-anew"])
         .await?
@@ -388,7 +384,7 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_on_a_volume_outlives_all_hosts() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let early = ["vm", "create", "early", "--no-start"];
     cluster.ctl(&early).await?.ended(0)?;
     let onto = ["cluster", "set", "backup_volume=vol-a"];
@@ -415,7 +411,7 @@ async fn backup_on_a_volume_outlives_all_hosts() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     let create = ["cluster", "backup", "create", "--to", &backup];
@@ -442,11 +438,7 @@ async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
 }
 
 async fn one_node() -> anyhow::Result<TestCluster> {
-    TestCluster::start(tests::cluster::Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await
+    TestCluster::start(Setup::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -493,11 +485,10 @@ async fn scan_uses_the_stored_vm_definition() -> anyhow::Result<()> {
     ];
     let is_current =
         |file: &_| std::fs::read_to_string(file).is_ok_and(|json| json.contains(r#""name": "db""#));
-    cluster
-        .wait("the definitions", async || {
-            Ok(files.iter().all(is_current).then_some(()))
-        })
-        .await?;
+    wait_until("the definitions", async || {
+        Ok(files.iter().all(is_current).then_some(()))
+    })
+    .await?;
     ensure!(std::fs::metadata(&files[0])?.permissions().mode() & 0o077 == 0);
 
     restore(&mut cluster, &format!("{path}/empty.backup")).await?;
@@ -516,7 +507,5 @@ async fn scan_uses_the_stored_vm_definition() -> anyhow::Result<()> {
 
     cluster.does("-y vm delete db").await?;
     let are_gone = async || Ok(files.iter().all(|file| !file.exists()).then_some(()));
-    cluster
-        .wait("the definitions to be removed", are_gone)
-        .await
+    wait_until("the definitions to be removed", are_gone).await
 }

@@ -1,7 +1,8 @@
 //! A node that loses its storage path redirects its VMs' I/O through another node.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use super::{alert, check_disk};
 
@@ -16,17 +17,20 @@ pub(super) async fn wait_events(
     kind: &str,
     times: usize,
 ) -> anyhow::Result<()> {
-    cluster
-        .wait(kind, async || {
-            Ok((count_events(cluster, kind).await? >= times).then_some(()))
-        })
-        .await
+    wait_until(kind, async || {
+        Ok((count_events(cluster, kind).await? >= times).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::default()).await?;
+    let cluster = TestCluster::start(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Fast)
+    })
+    .await?;
     let vm = cluster.create(&TestVm::small("db")).await?;
     cluster.wait_progress("db").await?;
     let node = cluster.vm("db").await?.node;

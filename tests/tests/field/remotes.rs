@@ -1,9 +1,9 @@
 //! Moves between paired clusters.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
 use tests::pair::failures::{self, FAULTS, Fault, STEPS, Side};
 use tests::pair::{Pair, SHARED};
 
@@ -11,7 +11,7 @@ use super::{alert, alert_ends, recovery};
 
 pub(super) async fn standalone_hosts() -> anyhow::Result<Pair> {
     let setup = Setup {
-        nodes: 1,
+        relay: true,
         ..Setup::default()
     };
     Pair::start(setup, "").await
@@ -73,14 +73,14 @@ async fn vm_moves_with_its_disks_and_snapshots() -> anyhow::Result<()> {
         ensure!(pair.owner("www", VmState::Stopped).await? == 0);
         pair.has_files([3, 0]).await?;
         east.start_vm("www").await?;
-        ensure_data!(east.wait_progress("www").await?.found_at_boot >= flushed);
+        ensure!(east.wait_progress("www").await?.found_at_boot >= flushed);
         east.no_loss("web")?;
 
         east.stop("www").await?;
         east.does("-y vm snapshot revert www first").await?;
         east.start_vm("www").await?;
         let found = east.wait_progress("www").await?.found_at_boot;
-        ensure_data!(
+        ensure!(
             found > 0 && found <= before.flushed,
             "the snapshot has block {found}"
         );
@@ -130,8 +130,12 @@ async fn a_backup_schedule_covers_a_vm_that_returns() -> anyhow::Result<()> {
     let [east, _] = &pair.0;
     let outcome = async {
         east.create(&tiny("web")).await?;
-        east.does("backup schedule set rare --vm web --to-volume vol-a --every 366d --keep-last 1")
-            .await?;
+        let schedule = "backup schedule set rare --vm web --to-volume vol-a --keep-last 1";
+        east.does(&format!(
+            "{schedule} --at {}",
+            super::backups::distant_time()
+        ))
+        .await?;
         pair.send(0, "web", "--with-storage").await?;
         alert(east, "scheduled-vm-absent").await?;
         pair.send(1, "web", "--with-storage").await?;
@@ -211,7 +215,6 @@ async fn pairing_is_limited_durable_and_revocable() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shared_volume_separates_the_clusters() -> anyhow::Result<()> {
     let setup = Setup {
-        nodes: 1,
         nfs_tls: true,
         ..Setup::default()
     };
@@ -387,7 +390,7 @@ async fn a_vm_that_both_clusters_kept_raises_an_alert() -> anyhow::Result<()> {
                 .contains("both clusters")
                 .then_some(()))
         };
-        east.wait("the alert", has_noticed).await?;
+        wait_until("the alert", has_noticed).await?;
         west.stop("web").await?;
         west.does("-y vm delete web").await?;
         ensure!(pair.owner("web", VmState::Running).await? == 0);
@@ -406,7 +409,7 @@ async fn a_restarted_destination_aborts_a_slow_move_at_once() -> anyhow::Result<
         let line = "--no-wait migrate web --to-cluster west --with-storage --bandwidth 100KiB";
         east.does(line).await?;
         let arriving = async || Ok(west.vm("web").await?.migration);
-        let arriving = west.wait("the import", arriving).await?.id;
+        let arriving = wait_until("the import", arriving).await?.id;
         west.refuses(
             &format!("-y migration resolve {arriving} --discard"),
             "is reachable",
@@ -420,7 +423,7 @@ async fn a_restarted_destination_aborts_a_slow_move_at_once() -> anyhow::Result<
                 .contains("the destination's daemon restarted")
                 .then_some(()))
         };
-        west.wait("the abort", has_ended).await?;
+        wait_until("the abort", has_ended).await?;
         ensure!(pair.owner("web", VmState::Running).await? == 0);
         pair.has_files([1, 0]).await
     };

@@ -2,15 +2,22 @@
 
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, Plan};
+use host_util::testing::wait_until;
 use serde_json::Value;
-use tests::cluster::TestCluster;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl::CommandOutput;
 
-use super::{followers, setup};
+use super::followers;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeated_request_takes_effect_once() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+async fn repeated_and_invalid_requests_change_nothing() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    repeated_request_takes_effect_once(&cluster).await?;
+    a_change_too_large_for_the_log_is_an_invalid_request(&cluster).await?;
+    invalid_requests_have_stable_errors(&cluster).await
+}
+
+async fn repeated_request_takes_effect_once(cluster: &TestCluster) -> anyhow::Result<()> {
     let ctl = async |request: &str, words: &[&str]| {
         let arguments = [&["--request-id", request, "-y"], words].concat();
         cluster.ctl(&arguments).await
@@ -45,13 +52,9 @@ async fn repeated_request_takes_effect_once() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_too_large_for_the_log_is_an_invalid_request() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(tests::cluster::Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await?;
+async fn a_change_too_large_for_the_log_is_an_invalid_request(
+    cluster: &TestCluster,
+) -> anyhow::Result<()> {
     // Each label is within the limits of a request.
     let labels = (0..1_000).map(|number| (format!("key-{number}"), "v".repeat(63)));
     let request = proto::admin::NodeLabelRequest {
@@ -69,18 +72,17 @@ async fn a_change_too_large_for_the_log_is_an_invalid_request() -> anyhow::Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (_, others) = followers(&cluster).await?;
     let left = cluster.leader().await?;
     for node in &others {
         let at = cluster.local.index_of(node)?;
         cluster.local.kill_node(at);
     }
-    cluster
-        .wait("the end of the majority", async || {
-            Ok((cluster.ctl_at(&left, &["status"]).await?.code == 6).then_some(()))
-        })
-        .await?;
+    wait_until("the end of the majority", async || {
+        Ok((cluster.ctl_at(&left, &["status"]).await?.code == 6).then_some(()))
+    })
+    .await?;
     let looks = [
         "vm list",
         "node list",
@@ -101,16 +103,13 @@ async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
     futures::future::try_join_all(says_so).await?;
     let at = cluster.local.index_of(&others[0])?;
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the majority's return", async || {
-            Ok((cluster.ctl_at(&left, &["vm", "list"]).await?.code == 0).then_some(()))
-        })
-        .await
+    wait_until("the majority's return", async || {
+        Ok((cluster.ctl_at(&left, &["vm", "list"]).await?.code == 0).then_some(()))
+    })
+    .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_requests_have_stable_errors() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::Result<()> {
     let first = [
         "vm",
         "create",

@@ -3,7 +3,6 @@
 use anyhow::{Context, ensure};
 use tests::cluster::TestCluster;
 use tests::ctl::{CommandOutput, run_with};
-use tests::ensure_data;
 
 use super::backups::{back_up, one_node};
 use super::operations::{contents, json, stopped_vm, text};
@@ -53,7 +52,7 @@ async fn a_restore_in_place_keeps_the_vm_and_its_previous_disks() -> anyhow::Res
     damaged[1 << 20] ^= 1;
     std::fs::write(&file, damaged)?;
     cluster.refuses(&restore, "checksum").await?;
-    ensure_data!(contents(&cluster, "db").await? == latest);
+    ensure!(contents(&cluster, "db").await? == latest);
     std::fs::write(&file, intact)?;
     cluster
         .does(&format!("backup verify {backup} --volume vol-a"))
@@ -62,14 +61,14 @@ async fn a_restore_in_place_keeps_the_vm_and_its_previous_disks() -> anyhow::Res
     as_team(&cluster, "other", &restore).await?.ended(3)?;
     let restore = format!("{restore} --no-start");
     as_team(&cluster, "prod", &restore).await?.ended(0)?;
-    ensure_data!(contents(&cluster, "db").await? == saved);
+    ensure!(contents(&cluster, "db").await? == saved);
     ensure!(identity(&cluster).await? == before);
     ensure!(json(&cluster, "vm show db").await?["spec"]["memory_mib"] == 64);
     let trash = json(&cluster, "volume trash list").await?;
     ensure!(trash[1]["reason"] == "disk-replaced", "{trash}");
 
     cluster.does("-y volume trash restore --vm db").await?;
-    ensure_data!(contents(&cluster, "db").await? == latest);
+    ensure!(contents(&cluster, "db").await? == latest);
     ensure!(identity(&cluster).await? == before);
     // The disks have the names of the first backup again, but its change tracker is gone.
     let (next, is_full) = back_up(&cluster).await?;

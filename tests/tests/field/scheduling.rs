@@ -1,14 +1,16 @@
 //! Rules, drains, admission control, failover and rolling maintenance on real clusters.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
-use serde_json::Value;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 
-async fn start_cluster() -> anyhow::Result<TestCluster> {
+use super::operations::json;
+
+async fn start_cluster(setup: Setup) -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
         memory_mib: 1_000,
-        ..Setup::default()
+        ..setup
     })
     .await
 }
@@ -31,24 +33,18 @@ async fn run_vm(
         .map(drop)
 }
 
-async fn json(cluster: &TestCluster, line: &str) -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(
-        &cluster.does(&format!("{line} -o json")).await?,
-    )?)
-}
-
 /// Waits until a VM runs on another node, and returns that node.
 async fn elsewhere(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Result<String> {
     let has_moved = async || {
         let vm = cluster.vm(name).await?;
         Ok((vm.state() == VmState::Running && vm.node != node).then_some(vm.node))
     };
-    cluster.wait(&format!("{name} off {node}"), has_moved).await
+    wait_until(&format!("{name} off {node}"), has_moved).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tight_failover_matches_its_simulation() -> anyhow::Result<()> {
-    let mut cluster = start_cluster().await?;
+    let mut cluster = start_cluster(Setup::new(3, Leases::Short)).await?;
     // This leaves 500 MiB on n1 and 300 on n2, so the small VM must not take the larger gap.
     run_vm(&cluster, "a", "n1", "--memory 500 --no-failover").await?;
     run_vm(&cluster, "b", "n2", "--memory 700 --no-failover").await?;
@@ -101,7 +97,7 @@ async fn tight_failover_matches_its_simulation() -> anyhow::Result<()> {
         Ok(Some(json(&cluster, "ha report").await?)
             .filter(|reports| reports[0]["in_progress"] == false))
     };
-    let reports = cluster.wait("the report", is_closed).await?;
+    let reports = wait_until("the report", is_closed).await?;
     let after_ms = |name: &str| {
         reports[0]["vms"]
             .as_array()?
@@ -118,7 +114,7 @@ async fn tight_failover_matches_its_simulation() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admission_control_warns_and_then_refuses() -> anyhow::Result<()> {
-    let cluster = start_cluster().await?;
+    let cluster = start_cluster(Setup::nodes(3)).await?;
     run_vm(&cluster, "a", "n1", "--memory 600").await?;
     run_vm(&cluster, "b", "n2", "--memory 600").await?;
     let capacity = json(&cluster, "capacity --memory 464").await?;
@@ -148,7 +144,7 @@ async fn admission_control_warns_and_then_refuses() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
-    let cluster = start_cluster().await?;
+    let cluster = start_cluster(Setup::nodes(3)).await?;
     run_vm(&cluster, "app", "n1", "--memory 64 --tag shop").await?;
     run_vm(&cluster, "db", "n1", "--memory 64 --tag shop").await?;
     run_vm(
@@ -200,7 +196,11 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
-    let cluster = start_cluster().await?;
+    let cluster = start_cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Fast)
+    })
+    .await?;
     run_vm(&cluster, "a", "n1", "--memory 64").await?;
     let directory = tempfile::tempdir()?;
     let visited = directory.path().join("visited");
@@ -233,18 +233,21 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
-    let cluster = start_cluster().await?;
+    let cluster = start_cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Fast)
+    })
+    .await?;
     cluster.does("cluster set storage_leases=false").await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;
     cluster.does("ha disarm --for 10m").await?;
     cluster.isolate("n3", false);
     // Twice the time after which the fast profile declares a node lost.
     let until = std::time::Instant::now() + std::time::Duration::from_secs(6);
-    cluster
-        .wait("the end of the lease", async || {
-            Ok((std::time::Instant::now() > until).then_some(()))
-        })
-        .await?;
+    wait_until("the end of the lease", async || {
+        Ok((std::time::Instant::now() > until).then_some(()))
+    })
+    .await?;
     ensure!(cluster.seen_by("a", "n3").await?.state() == VmState::Running);
     ensure!(
         cluster

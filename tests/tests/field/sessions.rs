@@ -1,27 +1,28 @@
 //! Volumes on a Samba share and in a Ceph pool.
 
+mod key_advice;
 mod long;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
 use nbd::NbdDisk;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::NodeState;
 use test_servers::ceph::Ceph;
 use test_servers::host::isolated;
 use test_servers::samba::Samba;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::{ctl, ensure_data};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
+use tests::ctl;
 use tokio::net::UnixStream;
 
 use super::exports::export;
 use super::recovery::{restore, start_successor_with};
-use super::{alert, alert_ends, setup, wait_state};
+use super::{alert, alert_ends, wait_state};
 
 /// Runs a test in its own namespaces, or reports it as skipped.
 fn run(
@@ -67,7 +68,7 @@ fn signal_all(folder: &Path, signal: Signal) -> anyhow::Result<()> {
 /// Checks that the guest works, and has not been restarted.
 async fn keeps_running(cluster: &TestCluster) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
+    ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
     Ok(())
 }
 
@@ -83,7 +84,7 @@ async fn fail_over(cluster: &TestCluster) -> anyhow::Result<()> {
             .ok()
             .filter(|it| it.node != host && it.state() == proto::admin::VmState::Running))
     };
-    let moved = cluster.wait("the failover", has_moved).await;
+    let moved = wait_until("the failover", has_moved).await;
     signal_all(folder, Signal::SIGCONT)?;
     moved?;
     wait_state(cluster, &host, NodeState::Up).await
@@ -136,7 +137,7 @@ async fn survive_everything(
     class: &str,
     mut restart_server: impl FnMut(),
 ) -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let added = cluster
         .does(&format!("volume add store {url} {options}"))
         .await?;
@@ -160,7 +161,7 @@ async fn survive_everything(
 
     fail_over(&cluster).await?;
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     cluster.no_loss("db")?;
     check_hidden(&cluster, secret).await?;
 
@@ -185,7 +186,7 @@ async fn survive_everything(
             .contains("volume set")
             .then_some(()))
     };
-    cluster.wait("the advice", lacks_key).await?;
+    wait_until("the advice", lacks_key).await?;
     cluster.does(&format!("volume set store {options}")).await?;
     cluster.does("vm start db").await?;
     cluster.wait_progress("db").await?;
@@ -239,7 +240,7 @@ fn a_changed_password_suspends_sign_ins_until_it_is_entered() -> anyhow::Result<
         Samba::missing(),
         async || {
             let (mut server, folder) = (Samba::start(), tempfile::tempdir()?);
-            let cluster = TestCluster::start(setup()).await?;
+            let cluster = TestCluster::start(Setup::default()).await?;
             let unc = format!(r"\\{}\vms", server.address());
             let add = |password| {
                 anyhow::Ok(format!(
@@ -283,11 +284,7 @@ fn an_existing_image_is_adopted_and_exported() -> anyhow::Result<()> {
         Ceph::missing(),
         async || {
             let (server, folder) = (Ceph::start(), tempfile::tempdir()?);
-            let cluster = TestCluster::start(Setup {
-                nodes: 1,
-                ..setup()
-            })
-            .await?;
+            let cluster = TestCluster::start(Setup::default()).await?;
             let raw = folder.path().join("disk").display().to_string();
             std::fs::write(&raw, vec![7; 4 << 20])?;
             server.rbd(&["import", &raw, "vms/vm-100-disk-0"]);
@@ -309,20 +306,20 @@ fn an_existing_image_is_adopted_and_exported() -> anyhow::Result<()> {
                 )
                 .await?;
             let (serving, disk) = export(&cluster, &folder.path().join("nbd")).await?;
-            ensure_data!(disk.read(4096, 4096).await? == vec![7; 4096]);
+            ensure!(disk.read(4096, 4096).await? == vec![7; 4096]);
             disk.write(0, vec![9; 512].into()).await?;
             disk.flush().await?;
             drop((disk, serving));
             std::fs::remove_file(&raw)?;
             server.rbd(&["export", "vms/vm-100-disk-0", &raw]);
-            ensure_data!(std::fs::read(&raw)?[511..513] == [9, 7]);
+            ensure!(std::fs::read(&raw)?[511..513] == [9, 7]);
 
             server.rbd(&["create", "--size", "1M", "vms/unused"]);
             cluster.does("volume adopt store unused").await?;
             cluster.does("-y volume delete-file store unused").await?;
             let is_gone =
                 async || Ok((!server.rbd(&["ls", "vms"]).contains("unused")).then_some(()));
-            cluster.wait("the deletion", is_gone).await?;
+            wait_until("the deletion", is_gone).await?;
             Ok(())
         },
     )

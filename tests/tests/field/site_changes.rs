@@ -1,14 +1,15 @@
 //! Changes to a site that VMs must survive: a new root certificate, and storage at a new address.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::NodeState;
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::{followers, setup, wait_state};
+use super::{followers, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn root_rotation_waits_for_a_host_that_is_off() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (leader, followers) = followers(&cluster).await?;
     let (off, at) = (&followers[0], cluster.local.index_of(&followers[0])?);
     cluster.local.kill_node(at);
@@ -49,23 +50,18 @@ async fn root_rotation_waits_for_a_host_that_is_off() -> anyhow::Result<()> {
     ctl("vm create db --memory 64 --disk vol-a:8MiB").await?;
 
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the end of the rotation", async || {
-            let shown = ctl("cluster ca show -o json").await?.json()?;
-            let roots = shown["roots"].as_array().context("roots")?;
-            Ok((roots.len() == 1).then_some(()))
-        })
-        .await?;
+    wait_until("the end of the rotation", async || {
+        let shown = ctl("cluster ca show -o json").await?.json()?;
+        let roots = shown["roots"].as_array().context("roots")?;
+        Ok((roots.len() == 1).then_some(()))
+    })
+    .await?;
     ctl(&format!("migrate db --to {off}")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        nodes: 1,
-        ..setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let [old, new, empty] = ["old", "new", "empty"].map(|name| folder.path().join(name));
     for directory in [&old, &empty] {

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use nbd::NbdDisk;
 use proto::admin::VmState;
 use serde_json::Value;
-use tests::cluster::TestCluster;
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tokio::net::UnixStream;
 use tokio::process::Child;
 
-use super::{SmallTmpfs, setup};
+use super::SmallTmpfs;
 
 const MIB: usize = 1 << 20;
 const DISK_MIB: usize = 8;
@@ -57,7 +57,7 @@ impl<'c> ExportedVm<'c> {
                 let stream = UnixStream::connect(&socket).await?;
                 Ok(Some(NbdDisk::connect(stream, "1").await?))
             };
-            self.export = Some((child, self.cluster.wait("the export", connect).await?));
+            self.export = Some((child, wait_until("the export", connect).await?));
         }
         Ok(&self.export.as_ref().context("an export")?.1)
     }
@@ -90,7 +90,7 @@ impl<'c> ExportedVm<'c> {
         self.ctl(&format!("vm snapshot revert db {snapshot}"))
             .await?;
         let found = self.disk().await?.read(0, expected.len() as u32).await?;
-        ensure_data!(found == expected, "{snapshot} has changed");
+        ensure!(found == expected, "{snapshot} has changed");
         self.expected = found.to_vec();
         self.stop().await
     }
@@ -111,7 +111,7 @@ impl<'c> ExportedVm<'c> {
             );
             Ok(Some(()))
         };
-        self.cluster.wait("the merges", look).await
+        wait_until("the merges", look).await
     }
 }
 
@@ -158,14 +158,14 @@ async fn merges_preserve_the_oldest_snapshot(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_snapshots_are_merged_on_nfs() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     merges_preserve_the_oldest_snapshot(&cluster, "vol-a", &cluster.local.nfs_root()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn snapshots_are_merged_in_a_remote_directory() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let folder = tempfile::tempdir()?;
     let url = format!("dir:{}", folder.path().display());
     let add = ["volume", "add", "own", &url, "--nodes", "n3"];
@@ -178,7 +178,7 @@ async fn snapshot_deletion_unblocks_a_full_volume() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let _small = SmallTmpfs::mount(folder.path(), 32)?;
     let url = format!("dir:{}", folder.path().display());
@@ -198,7 +198,7 @@ async fn snapshot_deletion_unblocks_a_full_volume() -> anyhow::Result<()> {
             let vm = cluster.ctl(&["vm", "show", "db"]).await?;
             Ok(vm.out.contains("full").then_some(()))
         };
-        cluster.wait("the write to stall", waits).await?;
+        wait_until("the write to stall", waits).await?;
         for command in [
             &["--no-wait", "vm", "snapshot", "create", "db", "late"][..],
             &["--yes", "vm", "snapshot", "delete", "db", "late"],

@@ -3,24 +3,23 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use serde_json::Value;
 use tests::chaos::checker::{check_blocks, newest_block};
-use tests::cluster::{TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::{run, setup};
+use super::run;
 
 /// The number of additional blocks that makes a copy from the wrong moment detectable.
 const FURTHER: u64 = 40;
 
 /// Waits until the guest has flushed block `number`.
 async fn flushes(cluster: &TestCluster, vm: &str, number: u64) -> anyhow::Result<u64> {
-    cluster
-        .wait(&format!("block {number} of {vm}"), async || {
-            let flushed = cluster.witness(vm)?;
-            Ok((flushed >= number).then_some(flushed))
-        })
-        .await
+    wait_until(&format!("block {number} of {vm}"), async || {
+        let flushed = cluster.witness(vm)?;
+        Ok((flushed >= number).then_some(flushed))
+    })
+    .await
 }
 
 /// Takes a snapshot, and returns the last flushed block before it and one well after it.
@@ -44,9 +43,9 @@ async fn revert_and_check(
     cluster.ctl(&revert).await?.ended(0)?;
     cluster.ctl(&["vm", "start", vm]).await?.ended(0)?;
     let guest = cluster.wait_progress(vm).await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     let found = guest.found_at_boot;
-    ensure_data!(
+    ensure!(
         (before..later).contains(&found),
         "{name} holds block {found}; {before} was flushed before it was taken, {later} after"
     );
@@ -55,7 +54,7 @@ async fn revert_and_check(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     cluster.create(&TestVm::small("db")).await?;
     cluster.wait_progress("db").await?;
     let first = take(&cluster, "db", "first").await?;
@@ -69,12 +68,11 @@ async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
     let host = cluster.vm("db").await?.node;
     let at = cluster.local.index_of(&host)?;
     cluster.local.kill_node(at);
-    cluster
-        .wait("it runs elsewhere", async || {
-            let vm = cluster.vm("db").await;
-            Ok(vm.ok().filter(|vm| vm.node != host && !vm.node.is_empty()))
-        })
-        .await?;
+    wait_until("it runs elsewhere", async || {
+        let vm = cluster.vm("db").await;
+        Ok(vm.ok().filter(|vm| vm.node != host && !vm.node.is_empty()))
+    })
+    .await?;
     flushes(&cluster, "db", second.1 + FURTHER).await?;
     let refused = cluster
         .ctl(&["--yes", "vm", "snapshot", "revert", "db", "first"])
@@ -88,16 +86,15 @@ async fn snapshots_survive_migration_and_failover() -> anyhow::Result<()> {
         cluster.ctl(&delete).await?.ended(0)?;
     }
     let root = cluster.local.nfs_root();
-    cluster
-        .wait("their files to be deleted", async || {
-            let mut entries = std::fs::read_dir(&root)?.flatten();
-            let left = entries.any(|entry| {
-                let path = entry.path();
-                path.extension().is_some_and(|end| end == "snap")
-            });
-            Ok((!left).then_some(()))
-        })
-        .await
+    wait_until("their files to be deleted", async || {
+        let mut entries = std::fs::read_dir(&root)?.flatten();
+        let left = entries.any(|entry| {
+            let path = entry.path();
+            path.extension().is_some_and(|end| end == "snap")
+        });
+        Ok((!left).then_some(()))
+    })
+    .await
 }
 
 /// Backs up a VM, and verifies the result independently with `qemu-img`.
@@ -122,13 +119,13 @@ async fn back_up(
         return Ok(told);
     }
     let checked = run("qemu-img", &[Path::new("check"), Path::new("-q"), &image]);
-    ensure_data!(checked.is_ok(), "{checked:?}");
+    ensure!(checked.is_ok(), "{checked:?}");
     let convert = ["convert", "-O", "raw"].map(Path::new);
     run("qemu-img", &[&convert[..], &[&image, &raw]].concat())?;
     let content = std::fs::read(&raw)?;
     check_blocks(&content, id, before)?;
     let newest = newest_block(&content, id)?;
-    ensure_data!(
+    ensure!(
         newest < later,
         "{newest} was written after the backup's moment"
     );
@@ -137,7 +134,7 @@ async fn back_up(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let folder = tempfile::tempdir()?;
     // With a node-local volume, the sandboxed monitor receives open files, and other nodes must go through n2.
     let own = folder.path().join("own");
@@ -182,12 +179,11 @@ async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
     ];
     cluster.ctl(&restore).await?.ended(0)?;
     // The restored guest finds another VM's blocks, and reports them as errors.
-    cluster
-        .wait("the new machine's guest to read its disk", async || {
-            let guest = cluster.vm("copy").await?.guest;
-            Ok(guest.filter(|guest| guest.errors > 0))
-        })
-        .await?;
+    wait_until("the new machine's guest to read its disk", async || {
+        let guest = cluster.vm("copy").await?.guest;
+        Ok(guest.filter(|guest| guest.errors > 0))
+    })
+    .await?;
     cluster
         .ctl(&["vm", "stop", "copy", "--force"])
         .await?
@@ -195,7 +191,7 @@ async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
     let files = super::files(&cluster)?;
     let disk = files.first().context("its disk on the shared volume")?;
     let newest = newest_block(&std::fs::read(disk)?, id)?;
-    ensure_data!(
+    ensure!(
         newest >= flushed,
         "it has block {newest}, and {flushed} was backed up"
     );

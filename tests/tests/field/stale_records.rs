@@ -4,9 +4,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationView, VmState};
 use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
 use tests::pair::Pair;
 
 use super::alert;
@@ -14,13 +14,6 @@ use super::recovery::restore;
 
 const TWO_DISKS: &str = "--memory 32 --disk vol-a:4MiB --disk vol-a:4MiB";
 const DATA: [u8; 4_096] = [0x44; 4_096];
-
-fn standalone() -> Setup {
-    Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
-}
 
 /// The file of a VM's second disk, which the test guest does not write.
 async fn second_disk(cluster: &TestCluster, vm: &str) -> anyhow::Result<PathBuf> {
@@ -30,7 +23,7 @@ async fn second_disk(cluster: &TestCluster, vm: &str) -> anyhow::Result<PathBuf>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(standalone()).await?;
+    let mut cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     for vm in ["moved", "deleted"] {
@@ -61,7 +54,7 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
         anyhow::Ok(texts.any(|text| text.contains(&added)))
     };
     let stored = async || Ok(is_defined()?.then_some(()));
-    cluster.wait("the definition", stored).await?;
+    wait_until("the definition", stored).await?;
     restore(&mut cluster, &backup).await?;
 
     cluster.does("-y vm delete deleted --keep-disks").await?;
@@ -73,9 +66,9 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
     cluster.does(move_storage).await?;
     let copy = other.join(&cluster.vm("moved").await?.disks[1].path);
     let originals_gone = async || Ok((!files[0].exists()).then_some(()));
-    cluster.wait("the deletion", originals_gone).await?;
+    wait_until("the deletion", originals_gone).await?;
     for file in [&copy, &files[1]] {
-        ensure_data!(std::fs::read(file)?.starts_with(&DATA));
+        ensure!(std::fs::read(file)?.starts_with(&DATA));
     }
 
     let held = alert(&cluster, "machine-held").await?;
@@ -94,13 +87,13 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
         cluster.does(&advice).await?;
     }
     ensure!(cluster.wait_running("extended").await?.disks[1].path == added);
-    ensure_data!(std::fs::read(&files[2])?.starts_with(&DATA));
+    ensure!(std::fs::read(&files[2])?.starts_with(&DATA));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Result<()> {
-    let mut pair = Pair::start(standalone(), "").await?;
+    let mut pair = Pair::start(Setup::default(), "").await?;
     let outcome = async {
         pair.share().await?;
         let [east, west] = &mut pair.0;
@@ -131,7 +124,7 @@ async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Resu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_disk_is_named_and_not_recreated() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(standalone()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     cluster.does(&format!("vm create db {TWO_DISKS}")).await?;
     cluster.stop("db").await?;
     let file = second_disk(&cluster, "db").await?;
@@ -141,14 +134,14 @@ async fn missing_disk_is_named_and_not_recreated() -> anyhow::Result<()> {
     cluster.refuses("vm start db", &missing).await?;
     let held = alert(&cluster, "machine-held").await?;
     ensure!(held.contains("vm set db --remove-disk 1"), "{held}");
-    ensure_data!(!file.exists());
+    ensure!(!file.exists());
     cluster.does("vm set db --remove-disk 1").await?;
     cluster.start_vm("db").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revert_without_a_snapshot_file_fails_and_can_be_cancelled() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(standalone()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     cluster.does(&format!("vm create db {TWO_DISKS}")).await?;
     cluster.does("vm snapshot create db first").await?;
     let files = std::fs::read_dir(cluster.local.nfs_root())?.flatten();

@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use host_util::guests::in_user_mode;
-use host_util::testing::by_tier;
+use host_util::testing::{by_tier, wait_until};
 use nix::sys::signal::Signal;
 use proto::admin::{MigrationState, VmListRequest};
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, setup, signal_nfs, status};
+use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, signal_nfs, status};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let mut number = 0;
     for name in ["gone", "kept"] {
         number = cluster.create(&TestVm::small(name)).await?.id;
@@ -27,13 +26,12 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     let deleted = cluster.ctl(&["-y", "vm", "delete", "gone"]).await;
     signal_nfs(&cluster, Signal::SIGCONT)?;
     deleted?.ended(0)?;
-    cluster
-        .wait("the end of the deleted machine's disk", async || {
-            let events = cluster.events().await?;
-            let told = events.iter().any(|event| event.kind == "file.deleted");
-            Ok((told && files(&cluster)?.len() == 1).then_some(()))
-        })
-        .await?;
+    wait_until("the end of the deleted machine's disk", async || {
+        let events = cluster.events().await?;
+        let told = events.iter().any(|event| event.kind == "file.deleted");
+        Ok((told && files(&cluster)?.len() == 1).then_some(()))
+    })
+    .await?;
     cluster.create(&TestVm::small("gone")).await?;
 
     cluster
@@ -60,7 +58,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
         cluster.create(&TestVm::small(name)).await?;
@@ -88,20 +86,19 @@ async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
         "{used} tokens for {} machines",
         names.len()
     );
-    cluster
-        .wait("the alert's end", async || {
-            Ok(alerts(&cluster, "volume-silent")
-                .await?
-                .is_empty()
-                .then_some(()))
-        })
-        .await
+    wait_until("the alert's end", async || {
+        Ok(alerts(&cluster, "volume-silent")
+            .await?
+            .is_empty()
+            .then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
         cluster.create(&TestVm::small(name)).await?;
@@ -141,7 +138,7 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let folder = tempfile::tempdir()?;
     let small = SmallTmpfs::mount(folder.path(), 64)?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));
@@ -153,11 +150,10 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
         .spawn()?;
     let url = format!("nfs://{address}/small?mountport=2049&tls=off");
     let add = ["volume", "add", "small", &url];
-    cluster
-        .wait("the second volume", async || {
-            Ok((cluster.ctl(&add).await?.code == 0).then_some(()))
-        })
-        .await?;
+    wait_until("the second volume", async || {
+        Ok((cluster.ctl(&add).await?.code == 0).then_some(()))
+    })
+    .await?;
     // The disk file is sparse, so the guest's writes need new space.
     let create = ["vm", "create", "q", "--disk", "small:16MiB"];
     cluster.ctl(&create).await?.ended(0)?;
@@ -170,11 +166,10 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
         let why = cluster.ctl(&["why", "vm/q"]).await?;
         Ok(why.out.contains(word).then_some(()))
     };
-    cluster
-        .wait("a word of the full volume", async || {
-            says("small is full").await
-        })
-        .await?;
+    wait_until("a word of the full volume", async || {
+        says("small is full").await
+    })
+    .await?;
     let told = alert(&cluster, "storage-refuses").await?;
     ensure!(
         told.contains("small is full") && told.contains("waiting: q"),
@@ -186,16 +181,15 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     ensure!(end.state() == MigrationState::CutOver, "{}", end.reason);
     println!("it moved and stood still for {} µs", end.blackout_us);
     ensure!(cluster.vm("q").await?.node == to, "it is on {to}");
-    cluster
-        .wait("a word of the full volume there", async || {
-            says("small is full").await
-        })
-        .await?;
+    wait_until("a word of the full volume there", async || {
+        says("small is full").await
+    })
+    .await?;
     // The space is freed only when the file is closed.
     drop(filling);
     std::fs::remove_file(&fill)?;
     let guest = cluster.wait_progress("q").await?;
-    ensure_data!(
+    ensure!(
         guest.errors == 0 && guest.found_at_boot == 0,
         "it saw nothing but latency: {guest:?}"
     );
@@ -216,7 +210,7 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     let outage = Duration::from_secs(by_tier(60, 600));
     let cluster = TestCluster::start(Setup {
         memory_mib: 4_096,
-        ..setup()
+        ..Setup::new(3, Leases::Fast)
     })
     .await?;
     let _link = Gigabit::to(cluster.local.nfs.address.ip())?;
@@ -251,15 +245,14 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     let stood = flushed().await?;
     signal_nfs(&cluster, Signal::SIGCONT)?;
     let back = std::time::Instant::now();
-    let guests = cluster
-        .wait("every guest's next flush", async || {
-            let now = flushed().await?;
-            let mut pairs = now.iter().zip(&stood);
-            Ok(pairs
-                .all(|(now, stood)| now.flushed > stood.flushed)
-                .then_some(now))
-        })
-        .await?;
+    let guests = wait_until("every guest's next flush", async || {
+        let now = flushed().await?;
+        let mut pairs = now.iter().zip(&stood);
+        Ok(pairs
+            .all(|(now, stood)| now.flushed > stood.flushed)
+            .then_some(now))
+    })
+    .await?;
     let took = back.elapsed().as_secs_f64();
     let used = status(&cluster).await?["token_last"].as_u64();
     let used = used.context("a token")? - before.context("a token")?;
@@ -269,7 +262,7 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     );
     ensure!(used <= 2 * names.len() as u64, "{used} tokens");
     for (name, guest) in names.iter().zip(guests) {
-        ensure_data!(
+        ensure!(
             guest.errors == 0 && guest.found_at_boot == 0,
             "{name}: {guest:?}"
         );
@@ -293,7 +286,7 @@ fn nas(address: &str, root: &Path, flags: &[&str]) -> anyhow::Result<tokio::proc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));
     let mut server = nas(&address, folder.path(), &[])?;
@@ -302,22 +295,20 @@ async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
         let output = cluster.ctl(asks).await?;
         Ok((output.code == 0 && output.out.contains(word)).then_some(()))
     };
-    cluster
-        .wait("the second volume", async || {
-            says(&["volume", "add", "nas", &url], "gid-token").await
-        })
-        .await?;
+    wait_until("the second volume", async || {
+        says(&["volume", "add", "nas", &url], "gid-token").await
+    })
+    .await?;
     for (flags, class) in [
         (&["--no-root-squash"][..], "fence class none"),
         (&[], "fence class gid-token"),
     ] {
         server.kill().await?;
         server = nas(&address, folder.path(), flags)?;
-        cluster
-            .wait(class, async || {
-                says(&["volume", "check", "nas"], class).await
-            })
-            .await?;
+        wait_until(class, async || {
+            says(&["volume", "check", "nas"], class).await
+        })
+        .await?;
     }
     let events = cluster.events().await?;
     let mut changes = events.iter().filter(|event| event.kind == "volume.fence");

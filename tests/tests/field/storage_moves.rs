@@ -3,16 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use host_util::testing::by_tier;
-use nix::sys::signal::Signal;
+use host_util::testing::{by_tier, wait_until};
+use nix::sys::signal::{Signal, kill};
 use proto::admin::MigrationState;
 use tests::chaos::checker::check_blocks;
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
+use super::migrations;
 use super::snapshot_merges::{ExportedVm, snapshot_files};
-use super::{migrations, setup};
 
 /// A bandwidth limit at which a disk takes seconds to copy.
 const SLOW_BANDWIDTH: &str = "8MiB";
@@ -26,19 +24,18 @@ fn disks(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(is_disk).collect())
 }
 
-async fn wait_disks(cluster: &TestCluster, folder: &Path, count: usize) -> anyhow::Result<()> {
+async fn wait_disks(folder: &Path, count: usize) -> anyhow::Result<()> {
     let what = format!("{count} disk files in {}", folder.display());
-    cluster
-        .wait(&what, async || {
-            Ok((disks(folder)?.len() == count).then_some(()))
-        })
-        .await
+    wait_until(&what, async || {
+        Ok((disks(folder)?.len() == count).then_some(()))
+    })
+    .await
 }
 
 /// Checks that the VM runs on `node` with intact data.
 async fn ensure_running_on(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.errors == 0, "{guest:?}");
+    ensure!(guest.errors == 0, "{guest:?}");
     let vm = cluster.vm("db").await?;
     ensure!(vm.node == node, "it runs on {}", vm.node);
     cluster.no_loss("db")
@@ -46,7 +43,7 @@ async fn ensure_running_on(cluster: &TestCluster, node: &str) -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::nodes(3)).await?;
     let folder = tempfile::tempdir()?;
     let own = |node: &str| folder.path().join(node);
     for node in ["n1", "n2"] {
@@ -70,8 +67,8 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     let moved = ["vm", "migrate", "db", "--to", "n2", "--with-storage"];
     cluster.ctl(&moved).await?.ended(0)?;
     ensure_running_on(&cluster, "n2").await?;
-    wait_disks(&cluster, &own("n1"), 0).await?;
-    wait_disks(&cluster, &own("n2"), 1).await?;
+    wait_disks(&own("n1"), 0).await?;
+    wait_disks(&own("n2"), 1).await?;
 
     // The destination dies during the copy: the VM continues, and the partial copy is deleted.
     let back = [
@@ -87,9 +84,9 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     ];
     let back = [&back[..], &["--bandwidth", SLOW_BANDWIDTH]].concat();
     let asked = cluster.ctl(&back).await?.ended(0)?.json()?;
-    wait_disks(&cluster, &own("n1"), 1).await?;
+    wait_disks(&own("n1"), 1).await?;
     let n1 = &cluster.local.nodes[cluster.local.index_of("n1")?];
-    let copying = cluster.wait("the copy", async || {
+    let copying = wait_until("the copy", async || {
         Ok(migrations::monitors(&n1.folder).first().copied())
     });
     kill(copying.await?, Signal::SIGKILL)?;
@@ -98,7 +95,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
         .await?;
     ensure!(end.state() == MigrationState::Aborted, "{end:?}");
     ensure_running_on(&cluster, "n2").await?;
-    wait_disks(&cluster, &own("n1"), 0).await?;
+    wait_disks(&own("n1"), 0).await?;
 
     // A drain moves the disk only with `--with-storage`. The disk then moves to the shared volume.
     let plain = cluster.ctl(&["drain", "n2", "--dry-run"]).await?;
@@ -111,8 +108,8 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
     let shared = ["vm", "migrate", "db", "--to", "n3", "--to-volume", "vol-a"];
     cluster.ctl(&shared).await?.ended(0)?;
     ensure_running_on(&cluster, "n3").await?;
-    wait_disks(&cluster, &own("n1"), 0).await?;
-    wait_disks(&cluster, &own("n2"), 0).await?;
+    wait_disks(&own("n1"), 0).await?;
+    wait_disks(&own("n2"), 0).await?;
     // Move the disk to a local volume and back, without changing nodes.
     cluster.ctl(&["uncordon", "n2"]).await?.ended(0)?;
     let home = ["vm", "migrate", "db", "--to", "n2"];
@@ -121,7 +118,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
         let moved = ["vm", "move-storage", "db", "--to-volume", volume];
         cluster.ctl(&moved).await?.ended(0)?;
         ensure_running_on(&cluster, "n2").await?;
-        wait_disks(&cluster, &own("n2"), own_disks).await?;
+        wait_disks(&own("n2"), own_disks).await?;
     }
     cluster.stop("db").await?;
     let promised = cluster.witness("db")?;
@@ -133,7 +130,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(setup()).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let folder = tempfile::tempdir()?;
     let mut fixture = ExportedVm::new(&cluster, "vol-a").await?;
     let add = format!("volume add own dir:{} --nodes n2", folder.path().display());
@@ -154,7 +151,7 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
     ensure!(snapshot_files(folder.path())?.len() == 6);
     let again = "vm move-storage db --to-volume vol-a";
     fixture.ctl(again).await?;
-    ensure_data!(cluster.wait_progress("db").await?.errors == guest.errors);
+    ensure!(cluster.wait_progress("db").await?.errors == guest.errors);
     cluster.refuses(again, "are already on vol-a").await?;
     let root = cluster.local.nfs_root();
     let one_copy = async || {
@@ -164,15 +161,13 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
         );
         Ok((counts == (0, 6)).then_some(()))
     };
-    cluster
-        .wait("the old files to be deleted", one_copy)
-        .await?;
+    wait_until("the old files to be deleted", one_copy).await?;
 
     // The guest wrote its first disk throughout both moves, and checks it when it boots.
     cluster.stop("db").await?;
     fixture.ctl("vm snapshot revert db running").await?;
     cluster.start_vm("db").await?;
-    ensure_data!(cluster.wait_progress("db").await?.errors == 0);
+    ensure!(cluster.wait_progress("db").await?.errors == 0);
     cluster.stop("db").await?;
     fixture.check("first", &first).await
 }
@@ -180,11 +175,7 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        fast: false,
-        ..setup()
-    })
-    .await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     let folder = tempfile::tempdir()?;
     let add = format!("volume add own dir:{} --nodes n1", folder.path().display());
     cluster.does(&add).await?;
@@ -202,11 +193,7 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
         let line = "-o json --no-wait vm move-storage db --to-volume own";
         let asked: serde_json::Value = serde_json::from_str(&cluster.does(line).await?)?;
         let migration = asked["id"].as_str().context("an ID")?;
-        let is_held = async || {
-            let log = std::fs::read_to_string(node.join("clusterd.log"))?;
-            Ok((log.matches("failpoint holds").count() >= held).then_some(()))
-        };
-        cluster.wait("the switch", is_held).await?;
+        cluster.wait_held("n1", held).await?;
         if cancels {
             cluster
                 .does(&format!("migration cancel {migration}"))
@@ -223,7 +210,7 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
             "{end:?}"
         );
         ensure_running_on(&cluster, "n1").await?;
-        wait_disks(&cluster, folder.path(), usize::from(!cancels)).await?;
+        wait_disks(folder.path(), usize::from(!cancels)).await?;
     }
     for round in 0..by_tier(3, 101) {
         let volume = ["vol-a", "own"][round % 2];
@@ -231,7 +218,7 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
         let output = cluster.does(&line).await?;
         ensure!(output.contains("no memory copied"), "{output}");
         ensure_running_on(&cluster, "n1").await?;
-        wait_disks(&cluster, folder.path(), round % 2).await?;
+        wait_disks(folder.path(), round % 2).await?;
     }
     ensure!(migrations::monitors(&node) == monitors);
     cluster.stop("db").await?;

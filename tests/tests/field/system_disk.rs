@@ -12,13 +12,14 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 use clusterctl::client::{Connection, change};
+use host_util::testing::wait_until;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use proto::admin::{MigrationState, Settings, SettingsSetRequest};
-use tests::cluster::{Setup, TestCluster, TestVm, faults};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::scrape;
 
-use super::{followers, run, setup};
+use super::{followers, run};
 
 /// Too small for the node's reserve, which would hide that the disk is full.
 const DISK_BYTES: u64 = 96 << 20;
@@ -26,7 +27,7 @@ const DISK_BYTES: u64 = 96 << 20;
 const JOURNAL_BYTES: u64 = 1 << 20;
 const COMMITS_TO_FILL_JOURNAL: u32 = 256;
 /// These take longer than a lease.
-const RENEWALS: f64 = 8.0;
+const RENEWALS: f64 = 17.0;
 
 const RENEWED: &str = "clusterd_lease_renew_duration_seconds_count";
 const EXPIRED: &str = "clusterd_lease_expirations_total";
@@ -55,11 +56,7 @@ async fn survive(inject: fn(&Disk) -> anyhow::Result<Fault>, commits: u32) -> an
     }
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
-    let default_leases = Setup {
-        fast: false,
-        ..setup()
-    };
-    let mut cluster = TestCluster::start(default_leases).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let disks = move_to_own_disks(&mut cluster).await?;
     let (victim, others) = followers(&cluster).await?;
     let disk = &disks[cluster.local.index_of(&victim)?];
@@ -73,13 +70,12 @@ async fn survive(inject: fn(&Disk) -> anyhow::Result<Fault>, commits: u32) -> an
 
     let fault = inject(disk)?;
     writer.commit(commits).await?;
-    let leader = cluster
-        .wait("another leader", async || {
-            writer.commit(1).await?;
-            let leads = figure_of_each(&cluster, &others, IS_LEADER).await?;
-            Ok(leads.iter().position(|leads| *leads > 0.0))
-        })
-        .await?;
+    let leader = wait_until("another leader", async || {
+        writer.commit(1).await?;
+        let leads = figure_of_each(&cluster, &others, IS_LEADER).await?;
+        Ok(leads.iter().position(|leads| *leads > 0.0))
+    })
+    .await?;
     let leader = &others[leader];
     outlast_a_lease(&cluster, &others, &mut writer).await?;
     drop(fault);
@@ -143,11 +139,10 @@ async fn figure_of_each(
 }
 
 async fn wait_lease(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
-    cluster
-        .wait(&format!("a lease for {node}"), async || {
-            Ok((figure(cluster, node, LEASE_LEFT).await? > 0.0).then_some(()))
-        })
-        .await
+    wait_until(&format!("a lease for {node}"), async || {
+        Ok((figure(cluster, node, LEASE_LEFT).await? > 0.0).then_some(()))
+    })
+    .await
 }
 
 /// Keeps committing until each of the nodes has renewed its lease for longer than one lease lasts.
@@ -157,15 +152,14 @@ async fn outlast_a_lease(
     writer: &mut Writer,
 ) -> anyhow::Result<()> {
     let before = figure_of_each(cluster, nodes, RENEWED).await?;
-    cluster
-        .wait("lease renewals", async || {
-            writer.commit(1).await?;
-            let now = figure_of_each(cluster, nodes, RENEWED).await?;
-            let mut counts = now.iter().zip(&before);
-            let enough = counts.all(|(now, before)| now - before >= RENEWALS);
-            Ok(enough.then_some(()))
-        })
-        .await?;
+    wait_until("lease renewals", async || {
+        writer.commit(1).await?;
+        let now = figure_of_each(cluster, nodes, RENEWED).await?;
+        let mut counts = now.iter().zip(&before);
+        let enough = counts.all(|(now, before)| now - before >= RENEWALS);
+        Ok(enough.then_some(()))
+    })
+    .await?;
     for node in nodes {
         let left = figure(cluster, node, LEASE_LEFT).await?;
         ensure!(left > 0.0, "{node} has no lease");
@@ -182,12 +176,11 @@ async fn wait_recovered(
 ) -> anyhow::Result<()> {
     writer.commit(1).await?;
     let lag = format!("clusterd_raft_follower_lag_entries{{peer=\"{node}\"}}");
-    cluster
-        .wait(&format!("{node} to catch up"), async || {
-            let figures = scrape::figures(cluster, leader).await?;
-            Ok((*figures.get(&lag).context("no lag")? < 1.0).then_some(()))
-        })
-        .await?;
+    wait_until(&format!("{node} to catch up"), async || {
+        let figures = scrape::figures(cluster, leader).await?;
+        Ok((*figures.get(&lag).context("no lag")? < 1.0).then_some(()))
+    })
+    .await?;
     wait_lease(cluster, node).await
 }
 
@@ -242,7 +235,6 @@ impl Disk {
     }
 
     fn fill(&self) -> anyhow::Result<Fault> {
-        faults::record();
         let path = self.0.join("fill");
         let file = File::create(&path)?;
         let mut length = 0;
@@ -258,7 +250,6 @@ impl Disk {
 
     /// Blocks every write. A separate process thaws the file system when its input closes, even if the test is killed.
     fn freeze(&self) -> anyhow::Result<Fault> {
-        faults::record();
         let script =
             r#"fsfreeze -f "$0" || exit; trap '' PIPE; echo frozen; read -r _; fsfreeze -u "$0""#;
         let mut holder = Command::new("sh")

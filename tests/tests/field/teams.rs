@@ -13,11 +13,7 @@ pub async fn token(cluster: &TestCluster, arguments: &str) -> anyhow::Result<Str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_team_stays_within_its_tag_and_quota() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        nodes: 1,
-        ..super::setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     cluster.does("quota set shop --max-vcpus 2").await?;
     cluster.does("quota set shop --max-memory 1GiB").await?;
     cluster.does("quota set hr --max-vcpus 8").await?;

@@ -4,19 +4,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::ImageListRequest;
 use proto::admin::vm_spec::Boot;
 use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-
-use super::setup;
 
 const MIB: usize = 1 << 20;
 
 async fn one_node() -> anyhow::Result<TestCluster> {
-    let nodes = 1;
-    TestCluster::start(Setup { nodes, ..setup() }).await
+    TestCluster::start(Setup::default()).await
 }
 
 /// The contents of an image on `vol-a`.
@@ -132,11 +129,11 @@ async fn cluster_downloads_and_checks_images() -> anyhow::Result<()> {
 
     let redirected = format!("latest --name os --checksum sha256:{digest}");
     cluster.does(&download(&redirected)).await?;
-    ensure_data!(image(&cluster, "os").await? == raw);
+    ensure!(image(&cluster, "os").await? == raw);
     cluster.does("image verify os").await?;
     cluster.refuses(&download("os.qcow2"), "already").await?;
     cluster.does(&download("odd.raw")).await?;
-    ensure_data!(image(&cluster, "odd").await? == [&raw[..70_000], &[0; 144]].concat());
+    ensure!(image(&cluster, "odd").await? == [&raw[..70_000], &[0; 144]].concat());
     let spool = std::fs::read_dir(cluster.local.nodes[0].folder.join("downloads"));
     ensure!(spool?.next().is_none());
     Ok(())
@@ -183,11 +180,11 @@ async fn stopped_vm_grows_and_gains_disks_despite_snapshots() -> anyhow::Result<
         .await?;
 
     let reverted = [vec![1; SMALL], vec![0; MIB - SMALL]].concat();
-    ensure_data!(read(&cluster, "db --disk 1 --snapshot large").await? == reverted);
+    ensure!(read(&cluster, "db --disk 1 --snapshot large").await? == reverted);
     cluster.does("-y vm snapshot delete db large").await?;
     wait_for_merges(&cluster, "db").await?;
-    ensure_data!(read(&cluster, "db --disk 1 --snapshot small").await? == [1; SMALL]);
-    ensure_data!(read(&cluster, "db --disk 1").await? == vec![2; MIB]);
+    ensure!(read(&cluster, "db --disk 1 --snapshot small").await? == [1; SMALL]);
+    ensure!(read(&cluster, "db --disk 1").await? == vec![2; MIB]);
 
     let third = cluster.vm("db").await?.disks[2].path.clone();
     let third = cluster.local.nfs_root().join(third);
@@ -195,15 +192,15 @@ async fn stopped_vm_grows_and_gains_disks_despite_snapshots() -> anyhow::Result<
     std::os::unix::fs::FileExt::write_all_at(&file, b"later", 0)?;
     cluster.does("-y vm snapshot revert db small").await?;
     cluster.does("vm export db --run true").await?;
-    ensure_data!(read(&cluster, "db --disk 1").await? == reverted);
-    ensure_data!(std::fs::read(third)?.starts_with(b"later"));
+    ensure!(read(&cluster, "db --disk 1").await? == reverted);
+    ensure!(std::fs::read(third)?.starts_with(b"later"));
     Ok(())
 }
 
 pub(super) async fn wait_for_merges(cluster: &TestCluster, vm: &str) -> anyhow::Result<()> {
     let list = format!("vm snapshot list {vm}");
     let merged = async || Ok((!cluster.does(&list).await?.contains("deleting")).then_some(()));
-    cluster.wait("the merges", merged).await
+    wait_until("the merges", merged).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -274,9 +271,7 @@ async fn schedule_keeps_its_newest_snapshot_and_the_users() -> anyhow::Result<()
             _ => None,
         })
     };
-    cluster
-        .wait("the second snapshot to replace the first", is_replaced)
-        .await?;
+    wait_until("the second snapshot to replace the first", is_replaced).await?;
     cluster.does("vm snapshot schedule remove often").await?;
     let snapshots = cluster.vm("db").await?.snapshots;
     ensure!(snapshots.len() >= 2 && snapshots.iter().all(|it| it.schedule.is_empty()));

@@ -5,10 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{DiskChunk, ImageImportRequest, OperationUploadRequest};
 use ring::digest;
 use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
 
 use super::operations::{json, text};
 
@@ -22,12 +22,7 @@ const DATA_BYTES: u64 = OFFSETS.len() as u64 * MIB;
 const OVERHEAD_BYTES: u64 = MIB;
 
 async fn one_node() -> anyhow::Result<TestCluster> {
-    let setup = Setup {
-        nodes: 1,
-        fast: false,
-        ..super::setup()
-    };
-    TestCluster::start(setup).await
+    TestCluster::start(Setup::default()).await
 }
 
 fn data(offset: u64) -> Vec<u8> {
@@ -53,7 +48,7 @@ fn check_contents(file: &Path) -> anyhow::Result<()> {
     for offset in OFFSETS {
         expected[offset as usize..][..MIB as usize].copy_from_slice(&data(offset));
     }
-    ensure_data!(fs::read(file)? == expected, "{file:?} has other data");
+    ensure!(fs::read(file)? == expected, "{file:?} has other data");
     Ok(())
 }
 
@@ -95,14 +90,14 @@ async fn holes_are_never_read_and_restores_bypass_the_daemon() -> anyhow::Result
     }
     let import = format!("image import {}", source.display());
     let image = reads_at_most(&cluster, 0, json(&cluster, &import)).await?;
-    ensure_data!(image["sha256"] == checksum(), "{image}");
+    ensure!(image["sha256"] == checksum(), "{image}");
     let verify = "image verify thin";
     reads_at_most(&cluster, DATA_BYTES, cluster.does(verify)).await?;
     let create = "vm create db --self-check --memory 64 --disk vol-a:160MiB:thin --no-start";
     let created = async {
         cluster.does(create).await?;
         let exists = async || Ok(Some(disk_of(&cluster, "db").await?).filter(|it| it.exists()));
-        cluster.wait("the disk", exists).await
+        wait_until("the disk", exists).await
     };
     check_contents(&reads_at_most(&cluster, DATA_BYTES, created).await?)?;
 
@@ -139,7 +134,7 @@ async fn holes_are_never_read_and_restores_bypass_the_daemon() -> anyhow::Result
 
     cluster.does("-y image delete thin").await?;
     let is_gone = async || Ok((!map.exists()).then_some(()));
-    cluster.wait("the map to be deleted", is_gone).await
+    wait_until("the map to be deleted", is_gone).await
 }
 
 /// Uploads the data at these offsets. Without the end marker, the upload counts as interrupted.
@@ -183,7 +178,7 @@ async fn resumed_import_reads_back_only_the_earlier_data() -> anyhow::Result<()>
     let mut operations = cluster.api().await?.operations;
     let id = operations.image_import(request).await?.into_inner().id;
     let interrupted = async || upload(&cluster, &id, &OFFSETS[..3], false).await.map(Some);
-    cluster.wait("a runner", interrupted).await?;
+    wait_until("a runner", interrupted).await?;
     let resumed = async {
         // The client may repeat data from before the checkpoint.
         upload(&cluster, &id, &OFFSETS[2..], true).await?;
@@ -191,7 +186,7 @@ async fn resumed_import_reads_back_only_the_earlier_data() -> anyhow::Result<()>
     };
     reads_at_most(&cluster, 3 * MIB, resumed).await?;
     let images = json(&cluster, "image list").await?;
-    ensure_data!(images[0]["sha256"] == checksum(), "{images}");
+    ensure!(images[0]["sha256"] == checksum(), "{images}");
     check_contents(&cluster.local.nfs_root().join(text(&images[0], "path")))?;
     let verify = cluster.does("image verify thin");
     reads_at_most(&cluster, DATA_BYTES, verify).await.map(drop)

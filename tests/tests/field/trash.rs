@@ -4,20 +4,18 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, TrashedFile, VmState, VolumeFile, VolumeView};
-use tests::cluster::faults::shift_wall_clock;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm, shift_wall_clock};
 use tests::pair::{Pair, SHARED};
 
-use super::{SmallTmpfs, check_disk, files, setup, wait_state};
+use super::{SmallTmpfs, check_disk, files, wait_state};
 
-async fn start(nodes: u8) -> anyhow::Result<TestCluster> {
+async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup {
-        nodes,
         trash: true,
         clocks: true,
-        ..setup()
+        ..setup
     })
     .await
 }
@@ -29,12 +27,12 @@ async fn trash(cluster: &TestCluster) -> anyhow::Result<Vec<TrashedFile>> {
 
 async fn wait_until_no_files(cluster: &TestCluster) -> anyhow::Result<()> {
     let is_empty = async || Ok(files(cluster)?.is_empty().then_some(()));
-    cluster.wait("the deletion of all files", is_empty).await
+    wait_until("the deletion of all files", is_empty).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_vm_and_moved_disk_come_back() -> anyhow::Result<()> {
-    let cluster = start(1).await?;
+    let cluster = start(Setup::default()).await?;
     let id = cluster.create(&TestVm::small("db")).await?.id;
     cluster.stop("db").await?;
     let spec = cluster.vm("db").await?.spec;
@@ -79,7 +77,7 @@ async fn deleted_vm_and_moved_disk_come_back() -> anyhow::Result<()> {
     cluster.does(&add).await?;
     cluster.does("vm move-storage db --to-volume local").await?;
     let is_trashed = async || Ok(trash(&cluster).await?.pop());
-    let original = cluster.wait("the original", is_trashed).await?;
+    let original = wait_until("the original", is_trashed).await?;
     ensure!(
         original.path == "db.raw" && original.reason == "disk-moved",
         "{original:?}"
@@ -96,14 +94,14 @@ async fn deleted_vm_and_moved_disk_come_back() -> anyhow::Result<()> {
     ensure!(trash(&cluster).await?.len() == 1);
     cluster.does("-y volume trash empty local").await?;
     let is_gone = async || Ok((!copy.exists()).then_some(()));
-    cluster.wait("the deletion of the copy", is_gone).await
+    wait_until("the deletion of the copy", is_gone).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trash_expires_whatever_the_clock_says() -> anyhow::Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     const HOUR_NS: i64 = 3_600_000_000_000;
-    let cluster = start(1).await?;
+    let cluster = start(Setup::default()).await?;
     let set = format!("cluster set trash_retention_s={}", RETENTION.as_secs());
     cluster.does(&set).await?;
     let clock = cluster.local.nodes[0].folder.join("clock");
@@ -116,14 +114,14 @@ async fn trash_expires_whatever_the_clock_says() -> anyhow::Result<()> {
         cluster.does("-y vm delete db").await?;
         shift_wall_clock(&clock, after * HOUR_NS)?;
         wait_until_no_files(&cluster).await?;
-        ensure_data!(begun.elapsed() >= RETENTION, "{:?}", begun.elapsed());
+        ensure!(begun.elapsed() >= RETENTION, "{:?}", begun.elapsed());
         let is_recorded = async || {
             let events = cluster.events().await?;
             let mut kinds = events.iter().rev().map(|event| event.kind.as_str());
             let last = kinds.find(|kind| ["file.deleted", "vm.deleted"].contains(kind));
             Ok((last == Some("file.deleted")).then_some(()))
         };
-        cluster.wait("the file's name", is_recorded).await?;
+        wait_until("the file's name", is_recorded).await?;
     }
     Ok(())
 }
@@ -133,7 +131,7 @@ async fn full_volume_gives_up_its_oldest_trash() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    let cluster = start(1).await?;
+    let cluster = start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let _small = SmallTmpfs::mount(folder.path(), 32)?;
     let add = format!(
@@ -157,14 +155,14 @@ async fn full_volume_gives_up_its_oldest_trash() -> anyhow::Result<()> {
         filler.write_all(&vec![1; 1 << 20])?;
     }
     let is_gone = async || Ok((!folder.path().join("older.raw").exists()).then_some(()));
-    cluster.wait("free space", is_gone).await?;
+    wait_until("free space", is_gone).await?;
     cluster.does("volume trash restore --vm newer").await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_writer_of_a_trashed_disk_is_fenced() -> anyhow::Result<()> {
-    let mut cluster = start(3).await?;
+    let mut cluster = start(Setup::new(3, Leases::Short)).await?;
     cluster.create_on(&TestVm::small("db"), Some("n3")).await?;
     cluster.does("vm set db --failover false").await?;
     let lost = cluster.vm("db").await?.token;
@@ -177,7 +175,7 @@ async fn lost_writer_of_a_trashed_disk_is_fenced() -> anyhow::Result<()> {
     // The deletion races with the revocation of the storage lease. One of them must fence the file.
     cluster.does("-y vm delete db").await?;
     let is_fenced = async || Ok((token().await? > lost).then_some(()));
-    cluster.wait("a newer token", is_fenced).await?;
+    wait_until("a newer token", is_fenced).await?;
     cluster.does("volume trash restore --vm db").await?;
     cluster.start_vm("db").await.map(drop)
 }
@@ -185,9 +183,8 @@ async fn lost_writer_of_a_trashed_disk_is_fenced() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paired_clusters_have_their_own_trash() -> anyhow::Result<()> {
     let setup = Setup {
-        nodes: 1,
         trash: true,
-        ..setup()
+        ..Setup::default()
     };
     let pair = Pair::start(setup, "").await?;
     let [east, west] = &pair.0;
@@ -226,7 +223,7 @@ async fn paired_clusters_have_their_own_trash() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
-    let mut cluster = start(1).await?;
+    let mut cluster = start(Setup::default()).await?;
     let definitions = cluster.local.nfs_root().join(".baton-vms");
     let wait_for_definitions = async |word: &str| {
         let are_stored = async || {
@@ -235,7 +232,7 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
             let texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
             Ok((texts.filter(|text| text.contains(word)).count() == 2).then_some(()))
         };
-        cluster.wait("the definitions", are_stored).await
+        wait_until("the definitions", are_stored).await
     };
     for vm in ["moved", "deleted"] {
         let create = format!("vm create {vm} --memory 32 --disk vol-a:4MiB");
@@ -258,12 +255,12 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
     let uuid = cluster.vm("moved").await?.spec.and_then(|spec| spec.uuid);
     let definition = format!(".baton-vms/{}.json", uuid.context("no UUID")?);
     let is_stored = async || Ok(folder.path().join(&definition).exists().then_some(()));
-    cluster.wait("the new definition", is_stored).await?;
+    wait_until("the new definition", is_stored).await?;
     super::recovery::restore(&mut cluster, &backup).await?;
 
     for (vm, reason) in [("moved", current.as_str()), ("deleted", "been deleted")] {
         let is_held = async || Ok(cluster.vm(vm).await?.held.contains(reason).then_some(()));
-        cluster.wait("the hold", is_held).await?;
+        wait_until("the hold", is_held).await?;
     }
     cluster.does(&add).await?;
     for advice in cluster.vm("moved").await?.held.split("clusterctl ").skip(1) {
@@ -271,11 +268,11 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
         if command.contains("--scan") {
             let old_volume = ["-y", "cluster", "recover", "--scan", "vol-a"];
             let scanned = cluster.ctl(&old_volume).await?.out;
-            ensure_data!(scanned.contains("these files are outdated"), "{scanned}");
+            ensure!(scanned.contains("these files are outdated"), "{scanned}");
         }
         cluster.does(&command).await?;
     }
-    ensure_data!(cluster.vm("moved").await?.disks[0].path == current);
+    ensure!(cluster.vm("moved").await?.disks[0].path == current);
     let scan = "-y cluster recover --scan vol-a --only moved";
     cluster
         .refuses(scan, "a former file of the existing VM moved")

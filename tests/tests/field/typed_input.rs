@@ -26,11 +26,7 @@ fn vm(name: &str, vcpus: u32) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn input_is_accepted_or_changes_nothing() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        nodes: 1,
-        ..super::setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     spellings(&cluster).await?;
     several_vms(&cluster).await?;
     control_characters(&cluster).await?;

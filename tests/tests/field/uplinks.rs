@@ -1,10 +1,11 @@
 //! A VM leaves a node whose uplink is down, for the node whose uplink is up.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use tests::cluster::{Setup, TestCluster};
 use tests::lab;
 
-use super::{alert_ends, alerts, run, setup};
+use super::{alert_ends, alerts, run};
 
 /// Sets the switch ports of n1 and n2, whose uplinks then lose or regain their carrier.
 fn set_ports(state: &str) -> anyhow::Result<()> {
@@ -21,7 +22,7 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
     lab::enter()?;
     let cluster = TestCluster::start(Setup {
         bridge: Some(lab::SWITCH.into()),
-        ..setup()
+        ..Setup::nodes(3)
     })
     .await?;
     let output = async |line: &str| {
@@ -34,13 +35,12 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
     output("vm start web --on n1").await?;
 
     set_ports("down")?;
-    cluster
-        .wait("web on n3, and alerts for n1 and n2", async || {
-            let has_moved = cluster.vm("web").await?.node == "n3";
-            let alerts = alerts(&cluster, "uplink-down").await?;
-            Ok((has_moved && alerts.len() == 2).then_some(()))
-        })
-        .await?;
+    wait_until("web on n3, and alerts for n1 and n2", async || {
+        let has_moved = cluster.vm("web").await?.node == "n3";
+        let alerts = alerts(&cluster, "uplink-down").await?;
+        Ok((has_moved && alerts.len() == 2).then_some(()))
+    })
+    .await?;
     let why = output("why vm/web").await?;
     ensure!(why.contains("protected network"), "{why}");
 

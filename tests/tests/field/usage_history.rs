@@ -1,8 +1,9 @@
 //! The usage history of VMs, hosts and volumes, while nodes fail and return.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use serde_json::Value;
-use tests::cluster::{TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 fn web() -> TestVm {
     TestVm {
@@ -32,7 +33,7 @@ async fn wait_sample(
         let samples = samples(cluster, node, object).await?;
         Ok(samples.into_iter().find(&is_wanted))
     };
-    cluster.wait(&format!("a sample of {object}"), look).await
+    wait_until(&format!("a sample of {object}"), look).await
 }
 
 /// Waits until a node has saved a sample of a VM: its time, a weight of one, two CPU values and its memory.
@@ -50,12 +51,12 @@ async fn wait_saved(cluster: &TestCluster, node: &str, sample: &Value) -> anyhow
         let is_sample = |it: &[u8]| it[..8] == head[..] && it[16..] == memory[..];
         Ok(bytes.windows(20).any(is_sample).then_some(()))
     };
-    cluster.wait(&format!("a copy on {node}"), look).await
+    wait_until(&format!("a copy on {node}"), look).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_outlives_the_leader_that_recorded_it() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(super::setup()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let leader = cluster.leader().await?;
     let other = if leader == "n1" { "n2" } else { "n1" };
     cluster.create_on(&web(), Some(&leader)).await?;
@@ -100,7 +101,7 @@ async fn history_outlives_the_leader_that_recorded_it() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: waits for several samples and a repair"]
 async fn a_returning_node_catches_up_and_keeps_history_across_a_restart() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(super::setup()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
     let away = cluster.local.index_of("n3")?;
     cluster.local.kill_node(away);
     cluster.create_on(&web(), Some("n1")).await?;

@@ -8,14 +8,6 @@ use tests::cluster::{Setup, TestCluster};
 const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
 
-async fn one_node() -> anyhow::Result<TestCluster> {
-    TestCluster::start(Setup {
-        nodes: 1,
-        ..super::setup()
-    })
-    .await
-}
-
 async fn spec(cluster: &TestCluster, vm: &str) -> anyhow::Result<VmSpec> {
     cluster.vm(vm).await?.spec.context("a spec")
 }
@@ -28,9 +20,17 @@ async fn cloud_init(cluster: &TestCluster) -> anyhow::Result<CloudInit> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn notes_change_while_the_vm_runs_and_return_from_a_backup() -> anyhow::Result<()> {
+async fn vms_are_edited() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    notes_change_while_the_vm_runs_and_return_from_a_backup(&cluster).await?;
+    a_cloud_init_edit_keeps_the_rest_and_runs_once_more(&cluster).await?;
+    a_command_for_several_vms_continues_after_a_failure(&cluster).await
+}
+
+async fn notes_change_while_the_vm_runs_and_return_from_a_backup(
+    cluster: &TestCluster,
+) -> anyhow::Result<()> {
     const NOTES: &str = "- Owner: Zoë\n\tsee: clusterctl vm show db\n";
-    let cluster = one_node().await?;
     let create = "vm create db --memory 64 --disk vol-a:1MiB --notes first";
     cluster.does(create).await?;
     let set = async |notes: &str| cluster.ctl(&["vm", "set", "db", "--notes", notes]).await;
@@ -52,41 +52,41 @@ async fn notes_change_while_the_vm_runs_and_return_from_a_backup() -> anyhow::Re
     let without_notes = VmSpec {
         notes: None,
         priority: Some(7),
-        ..spec(&cluster, "db").await?
+        ..spec(cluster, "db").await?
     };
     let document = serde_json::json!({"name": "db", "spec": without_notes});
     std::fs::write(&file, document.to_string())?;
     let apply = format!("-y vm apply -f {}", file.display());
     cluster.does(&apply).await?;
-    let applied = spec(&cluster, "db").await?;
+    let applied = spec(cluster, "db").await?;
     ensure!((applied.notes(), applied.priority()) == (NOTES, 7));
 
     cluster.does("vm backup db --to-volume vol-a").await?;
     set("").await?.ended(0)?;
-    ensure!(spec(&cluster, "db").await?.notes.is_none());
+    ensure!(spec(cluster, "db").await?.notes.is_none());
     let backups = cluster.does("-o json backup list --volume vol-a").await?;
     let backups: serde_json::Value = serde_json::from_str(&backups)?;
     let backup = backups[0]["name"].as_str().context("a backup")?;
     let restore = format!("vm restore {backup} --from-volume vol-a --name old --no-start");
     cluster.does(&restore).await?;
-    ensure!(spec(&cluster, "old").await?.notes() == NOTES);
+    ensure!(spec(cluster, "old").await?.notes() == NOTES);
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cloud_init_edit_keeps_the_rest_and_runs_once_more() -> anyhow::Result<()> {
-    let cluster = one_node().await?;
+async fn a_cloud_init_edit_keeps_the_rest_and_runs_once_more(
+    cluster: &TestCluster,
+) -> anyhow::Result<()> {
     let create = "vm create web --disk vol-a:1MiB --nic x --address 10.0.0.5/24 --no-start";
     let create: Vec<&str> = create.split(' ').chain(["--ssh-key", KEY]).collect();
     cluster.ctl(&create).await?.ended(0)?;
-    let created = cloud_init(&cluster).await?;
+    let created = cloud_init(cluster).await?;
     let file = tempfile::NamedTempFile::new()?;
     let path = file.path().display();
     std::fs::write(&file, "correct horse\n")?;
     let set_password = format!("vm set web --password-file {path}");
     for _ in 0..2 {
         cluster.does(&set_password).await?;
-        let edited = cloud_init(&cluster).await?;
+        let edited = cloud_init(cluster).await?;
         let data = &edited.user_data;
         ensure!(data.contains(KEY) && data.contains("$6$") && !data.contains("horse"));
         ensure!(edited.generation() == 1 && edited.network_config == created.network_config);
@@ -95,18 +95,18 @@ async fn a_cloud_init_edit_keeps_the_rest_and_runs_once_more() -> anyhow::Result
     std::fs::write(&file, "#!/bin/sh\ntrue\n")?;
     let set_script = format!("vm set web --user-data {path}");
     cluster.does(&set_script).await?;
-    ensure!(cloud_init(&cluster).await?.generation() == 3);
+    ensure!(cloud_init(cluster).await?.generation() == 3);
     cluster
         .refuses("vm set web --user ann", "custom user data")
         .await?;
     cluster.does("vm set web --clear-cloud-init").await?;
-    ensure!(cloud_init(&cluster).await.is_err());
+    ensure!(cloud_init(cluster).await.is_err());
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_for_several_vms_continues_after_a_failure() -> anyhow::Result<()> {
-    let cluster = one_node().await?;
+async fn a_command_for_several_vms_continues_after_a_failure(
+    cluster: &TestCluster,
+) -> anyhow::Result<()> {
     for vm in ["a --tag web --protected", "b --tag web", "c"] {
         let create = format!("vm create {vm} --memory 64 --disk vol-a:1MiB --no-start");
         cluster.does(&create).await?;

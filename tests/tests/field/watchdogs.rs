@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::Signal;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::NodeState;
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use super::wait_state;
 
@@ -21,7 +21,7 @@ async fn wait_armed(cluster: &TestCluster, expected: &[&str]) -> anyhow::Result<
         ensure!(armed == expected, "{armed:?} are armed");
         Ok(Some(()))
     };
-    cluster.wait("the watchdogs", check).await
+    wait_until("the watchdogs", check).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,8 +33,9 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let config = folder.path().join("clusterd.toml");
     std::fs::write(&config, format!("watchdog = {watchdog:?}\n"))?;
     let mut cluster = TestCluster::start(Setup {
+        relay: true,
         environment: [("BATON_CONFIG".to_owned(), config.display().to_string())].into(),
-        ..Setup::default()
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     let shared = folder.path().join("shared");
@@ -46,7 +47,7 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     ensure!(list.contains("time"), "{list}");
     // Each node has probed the device, and adding the volume arms it briefly.
     let is_disarmed = async || Ok(written()?.ends_with(b"V").then_some(()));
-    cluster.wait("a disarmed watchdog", is_disarmed).await?;
+    wait_until("a disarmed watchdog", is_disarmed).await?;
 
     let machine = TestVm {
         volume: "san".into(),
@@ -56,7 +57,7 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     cluster.wait_progress("db").await?;
     wait_armed(&cluster, &["n2"]).await?;
     let is_fed = async || Ok((!written()?.ends_with(b"V")).then_some(()));
-    cluster.wait("a fed watchdog", is_fed).await?;
+    wait_until("a fed watchdog", is_fed).await?;
 
     // A hung monitor could write whenever it resumes.
     let host = cluster.local.index_of("n2")?;
@@ -67,14 +68,13 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let logged = std::fs::read_to_string(node.join("clusterd.log"))?.len();
     kill(monitor, Signal::SIGSTOP)?;
     cluster.isolate("n2", false);
-    cluster
-        .wait("the watchdog left to itself", async || {
-            let log = std::fs::read_to_string(node.join("clusterd.log"))?;
-            Ok(log[logged..]
-                .contains("the watchdog is no longer fed")
-                .then_some(()))
-        })
-        .await?;
+    wait_until("the watchdog left to itself", async || {
+        let log = std::fs::read_to_string(node.join("clusterd.log"))?;
+        Ok(log[logged..]
+            .contains("the watchdog is no longer fed")
+            .then_some(()))
+    })
+    .await?;
     let left = written()?;
     wait_state(&cluster, "n2", NodeState::Isolated).await?;
     let lost = Instant::now();
@@ -82,32 +82,28 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
 
     // The resumed monitor freezes at its expired deadline, so the host needs no reset.
     kill(monitor, Signal::SIGCONT)?;
-    cluster
-        .wait("the watchdog fed again", async || {
-            Ok((written()?.len() > left.len()).then_some(()))
-        })
-        .await?;
+    wait_until("the watchdog fed again", async || {
+        Ok((written()?.len() > left.len()).then_some(()))
+    })
+    .await?;
     kill(monitor, Signal::SIGKILL)?;
-    cluster
-        .wait("the watchdog disarmed", async || {
-            Ok(written()?.ends_with(b"V").then_some(()))
-        })
-        .await?;
+    wait_until("the watchdog disarmed", async || {
+        Ok(written()?.ends_with(b"V").then_some(()))
+    })
+    .await?;
     if host_util::testing::by_tier(true, false) {
         return Ok(());
     }
     cluster.local.kill_node(host);
-    cluster
-        .wait("most of the time that others give it", async || {
-            Ok((lost.elapsed() > Duration::from_secs(45)).then_some(()))
-        })
-        .await?;
-    cluster
-        .wait("it runs elsewhere", async || {
-            let vm = cluster.vm("db").await.ok();
-            Ok(vm.filter(|vm| vm.node != "n2" && vm.guest.is_some()))
-        })
-        .await?;
+    wait_until("most of the time that others give it", async || {
+        Ok((lost.elapsed() > Duration::from_secs(45)).then_some(()))
+    })
+    .await?;
+    wait_until("it runs elsewhere", async || {
+        let vm = cluster.vm("db").await.ok();
+        Ok(vm.filter(|vm| vm.node != "n2" && vm.guest.is_some()))
+    })
+    .await?;
     let after = lost.elapsed();
     ensure!(
         after > Duration::from_secs(60),
@@ -126,9 +122,7 @@ async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
     std::fs::write(&config, format!("watchdog = {watchdog:?}\n"))?;
     let mut cluster = TestCluster::start(Setup {
         environment: [("BATON_CONFIG".to_owned(), config.display().to_string())].into(),
-        // The restart must not outlast the lease.
-        fast: false,
-        ..super::setup()
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     for (name, nodes) in [("san", "n2,n3"), ("rack", "n1,n2")] {
@@ -153,9 +147,7 @@ async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
         volume: "san".into(),
         ..TestVm::small("web")
     };
-    cluster
-        .wait("n3", async || Ok(Some(cluster.seen_by("db", "n3").await?)))
-        .await?;
+    wait_until("n3", async || Ok(Some(cluster.seen_by("db", "n3").await?))).await?;
     cluster.create_on(&second, Some("n3")).await?;
     cluster.wait_progress("web").await?;
     ensure!(cluster.vm("web").await?.node == "n3");

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::support::{Cluster, Notes, PATIENCE, Settings, eventually, set};
+use super::support::{Cluster, Notes, Settings, eventually, set};
 use clusterd::raft::{self, ProposeError, StartError, StoreError};
+use host_util::testing::PATIENCE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_refuses_requests_until_healed() {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::support::{Cluster, Notes, PATIENCE, Set, Settings, eventually, set};
+use super::support::{Cluster, Notes, Set, Settings, eventually, set};
 use cluster_model::NodeId;
 use clusterd::raft::{Machine, MembershipError, ProposeError};
+use host_util::testing::PATIENCE;
 
 /// The terms that replacing a leader may take. With random timeouts, three split votes in a row are rare.
 const ELECTIONS_MAX: u64 = 3;

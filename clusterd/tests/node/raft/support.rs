@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 use cluster_model::{NodeId, NodeRole};
 use clusterd::certificates::CertificateStore;
@@ -15,6 +14,7 @@ use clusterd::net::{self, Authorizer, Dialer, TlsListener};
 use clusterd::raft::{
     self, Machine, MembershipError, Options, RaftHandle, StartError, StoreError, Timing,
 };
+use host_util::testing::{PATIENCE, wait_until};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
     AnnounceReply, AnnounceRequest, HeartbeatReply, HeartbeatRequest, HostFactsReply,
@@ -31,9 +31,6 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-
-/// The timeout of every wait. An election takes up to a second, and much longer on a loaded host.
-pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A map that applies each request once and records their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -534,12 +531,5 @@ pub async fn eventually<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask().await {
-            return answer;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until(what, async || Ok(ask().await)).await.unwrap()
 }

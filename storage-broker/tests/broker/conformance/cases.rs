@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::testing::wait_until;
 use proto::broker::StatDisksRequest;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{
@@ -361,7 +362,6 @@ async fn flood(disk: &Arc<dyn Disk>, writes: &mut Writes) {
 }
 
 async fn until(condition: impl AsyncFn() -> bool) {
-    while !condition().await {
-        tokio::task::yield_now().await;
-    }
+    let holds = async || Ok(condition().await.then_some(()));
+    wait_until("the case's next step", holds).await.unwrap();
 }

@@ -4,6 +4,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use bytes::Bytes;
+use host_util::testing::PATIENCE;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::broker::luns_client::LunsClient;
@@ -210,7 +211,7 @@ fn smb_guest_that_only_reads_learns_of_a_new_owner() {
         let reads = async { while disk.read(0, 512).await.is_ok() {} };
         tokio::select! {
             () = reads => panic!("a read failed"),
-            refused = tokio::time::timeout(Duration::from_secs(60), is_refused) => drop(refused.unwrap()),
+            refused = tokio::time::timeout(PATIENCE, is_refused) => drop(refused.unwrap()),
         }
     });
 }

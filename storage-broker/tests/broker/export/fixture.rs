@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
+use host_util::testing::PATIENCE;
 use nbd::NbdDisk;
 use nfs_server::{Config, Server, start};
 use nix::sys::signal::{Signal, kill};
@@ -16,8 +16,6 @@ use tokio::process::{Child, ChildStderr, Command};
 use crate::common::{Daemon, volume};
 
 pub const MIB: u64 = 1 << 20;
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// Reports the test as skipped and returns `true` if a required program is missing.
 pub fn without(test: &str) -> bool {
@@ -42,7 +40,7 @@ pub async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
         .args(arguments)
         .kill_on_drop(true)
         .output();
-    let output = tokio::time::timeout(SOON, output).await;
+    let output = tokio::time::timeout(PATIENCE, output).await;
     let output = output
         .map_err(|_| format!("{program} does not end"))?
         .unwrap();
@@ -222,7 +220,7 @@ impl Exporter {
             self.stderr.read_to_string(&mut said).await.unwrap();
             self.child.wait().await.unwrap()
         };
-        let status = tokio::time::timeout(SOON, ended).await;
+        let status = tokio::time::timeout(PATIENCE, ended).await;
         if status.expect("the export does not end").success() {
             return Ok(());
         }

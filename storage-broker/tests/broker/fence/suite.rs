@@ -4,10 +4,10 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::testing::PATIENCE;
 use nfs_server::{Config, Server, TlsArgs, start};
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
@@ -24,7 +24,6 @@ use crate::common::{BROKER_UID, CLUSTER, Daemon, client_tls, file, server_tls, v
 const MIB: u64 = 1 << 20;
 const NODE_ONE: u32 = 60_001;
 const NODE_TWO: u32 = 60_002;
-const SOON: Duration = Duration::from_secs(20);
 /// The number of writers, each with its own block, that are active when the old owner loses the disk.
 const WRITERS: u64 = 32;
 
@@ -99,7 +98,7 @@ fn block(value: u8) -> Bytes {
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(SOON, future)
+    tokio::time::timeout(PATIENCE, future)
         .await
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
@@ -251,7 +250,7 @@ async fn left_behind(storage: &Storage, name: &str, mode: u32) -> (NfsClient, Fi
         panic!("not NFS")
     };
     let dialer = Dialer::default().with_tls(client_tls(&storage.url));
-    let client = mount(&url, &dialer, SOON).await.unwrap();
+    let client = mount(&url, &dialer, PATIENCE).await.unwrap();
     let attributes = SetAttributes {
         mode: Some(mode),
         gid: Some(token.gid()),
@@ -319,7 +318,7 @@ async fn late_resize_cannot_truncate() {
         panic!("not NFS")
     };
     let dialer = Dialer::default().with_tls(client_tls(url));
-    let client = mount(&address, &dialer, SOON).await.unwrap();
+    let client = mount(&address, &dialer, PATIENCE).await.unwrap();
     let old = data_credential(BROKER_UID, Token(3));
     let file = daemon.stat(url, "d.raw").await.file;
     let late = SetAttributes {
@@ -427,7 +426,7 @@ async fn claim_fences_the_old_owner_and_keeps_data() {
     // The destination opens the disk before it owns it, which changes nothing.
     let new = open(&storage, "d.raw", NODE_TWO, 2).await;
     old.write(4096, block(1)).await.unwrap();
-    assert_eq!(old.drain(SOON).await, Ok(Drained));
+    assert_eq!(old.drain(PATIENCE).await, Ok(Drained));
     old.hold();
     assert!(daemon.claim(&storage.url, "d.raw", 2).await.acknowledged);
     assert_eq!(new.read(0, 4096).await.unwrap(), block(1));
@@ -448,7 +447,7 @@ async fn claim_fences_the_old_owner_and_keeps_data() {
     assert_eq!(new.read(0, 4096).await.unwrap(), block(2));
     // The VM returns, and continues under a new token.
     assert!(daemon.claim(&storage.url, "d.raw", 3).await.acknowledged);
-    old.rekey(Token(3), SOON).await.unwrap();
+    old.rekey(Token(3), PATIENCE).await.unwrap();
     soon("the write", write).await.unwrap().unwrap();
     assert_eq!(old.read(0, 4096).await.unwrap(), block(3));
 }
@@ -470,12 +469,12 @@ async fn rekey_replays_in_order_after_a_restart() {
     assert_eq!((reason, in_doubt), (RekeyReason::VerifierChanged, false));
     assert!(!flush.is_finished());
     assert!(matches!(
-        disk.drain(SOON).await,
+        disk.drain(PATIENCE).await,
         Err(DrainError::NeedsRekey(_))
     ));
     assert_eq!(daemon.stat(&storage.url, "d.raw").await.gid, Token(1).gid());
     assert!(daemon.claim(&storage.url, "d.raw", 2).await.acknowledged);
-    disk.rekey(Token(2), SOON).await.unwrap();
+    disk.rekey(Token(2), PATIENCE).await.unwrap();
     soon("the flush", flush).await.unwrap().unwrap();
     let data = disk.read(0, 8192).await.unwrap();
     assert_eq!(

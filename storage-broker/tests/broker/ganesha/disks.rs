@@ -1,9 +1,9 @@
 //! Disks as monitors use them, over takeovers and crashes of the server.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_model::ids::Token;
+use host_util::testing::PATIENCE;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, DiskState, Drained, RekeyReason, open_disk};
 use storage_disk::nfs::Status;
@@ -15,7 +15,6 @@ use crate::late;
 
 const MIB: u64 = 1 << 20;
 const OTHER_NODE: u32 = NODE + 1;
-const SOON: Duration = Duration::from_secs(60);
 
 async fn fixture(ganesha: &Ganesha) -> Daemon {
     let mut daemon = Daemon::start().await;
@@ -42,7 +41,7 @@ async fn wants_rekey(disk: &Arc<dyn Disk>) -> RekeyReason {
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(SOON, future)
+    tokio::time::timeout(PATIENCE, future)
         .await
         .unwrap_or_else(|_| panic!("never came: {what}"))
 }
@@ -58,7 +57,7 @@ fn a_disk_passes_from_node_to_node_and_back() {
             assert_eq!(old.size_bytes(), 4 * MIB);
             old.write(0, block(1, 4096)).await.unwrap();
             let new = open(ganesha, OTHER_NODE, 2).await;
-            assert_eq!(old.drain(SOON).await, Ok(Drained));
+            assert_eq!(old.drain(PATIENCE).await, Ok(Drained));
             old.hold();
             let claim = daemon.claim(&url, "vms/d.raw", 2).await;
             assert!(claim.acknowledged, "{claim:?}");
@@ -78,7 +77,7 @@ fn a_disk_passes_from_node_to_node_and_back() {
             assert_eq!(new.read(0, 4096).await.unwrap(), block(2, 4096));
             assert!(daemon.claim(&url, "vms/d.raw", 3).await.acknowledged);
             assert!(daemon.verify(&url, "vms/d.raw", 3).await.ok);
-            old.rekey(Token(3), SOON).await.unwrap();
+            old.rekey(Token(3), PATIENCE).await.unwrap();
             soon("the write", write).await.unwrap().unwrap();
             assert_eq!(old.read(0, 4096).await.unwrap(), block(3, 4096));
         },
@@ -110,7 +109,7 @@ fn server_crash_loses_no_write() {
         let stat = daemon.stat(&url, "vms/d.raw").await;
         assert_eq!(stat.gid, Token(1).gid(), "the token outlives the crash");
         assert!(daemon.claim(&url, "vms/d.raw", 2).await.acknowledged);
-        disk.rekey(Token(2), SOON).await.unwrap();
+        disk.rekey(Token(2), PATIENCE).await.unwrap();
         soon("the flush", flush).await.unwrap().unwrap();
 
         let data = disk.read(0, 8192).await.unwrap();

@@ -9,14 +9,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
+use host_util::testing::wait_until_blocking;
 use nix::sched::{CloneFlags, unshare};
-
-/// The server takes two seconds to start on an idle host.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-
-const POLL: Duration = Duration::from_millis(20);
 
 const NFS_PORT: u16 = 2049;
 pub const MOUNT_PORT: u16 = 20048;
@@ -165,9 +161,8 @@ impl Ganesha {
     /// so this waits for the next one.
     pub fn crash_and_restart(&mut self) {
         kill(&mut self.server);
-        while second() == self.started_in {
-            std::thread::sleep(POLL);
-        }
+        let has_passed = || Ok((second() != self.started_in).then_some(()));
+        wait_until_blocking("the next second", has_passed).unwrap();
         self.server = start_server(self.directory.path());
         self.started_in = second();
     }
@@ -202,13 +197,11 @@ fn start_server(directory: &Path) -> Child {
 }
 
 fn await_port(port: u16, log: &Path) {
-    let begun = Instant::now();
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(
-            begun.elapsed() < READY_TIMEOUT,
-            "nothing listens on port {port}:\n{}",
+    let connect = || Ok(Some(TcpStream::connect(("127.0.0.1", port))?));
+    if let Err(error) = wait_until_blocking(&format!("port {port}"), connect) {
+        panic!(
+            "{error:#}\n{}",
             std::fs::read_to_string(log).unwrap_or_default()
         );
-        std::thread::sleep(POLL);
     }
 }

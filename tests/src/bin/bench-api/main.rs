@@ -11,9 +11,10 @@ use anyhow::{Context, ensure};
 use clap::{Parser, ValueEnum};
 use clusterctl::client::change;
 use futures::{StreamExt, TryStreamExt, stream};
+use host_util::testing::wait_until;
 use proto::admin::{CaShowRequest, ClusterStatusRequest, VmCreateRequest};
 use serde_json::json;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::figures::{self, percentile};
 use tokio::task::JoinSet;
 
@@ -79,12 +80,7 @@ async fn streams(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
 }
 
 async fn start() -> anyhow::Result<TestCluster> {
-    TestCluster::start(Setup {
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    })
-    .await
+    TestCluster::start(Setup::new(3, Leases::Standard)).await
 }
 
 /// A change that causes one event.
@@ -122,14 +118,10 @@ async fn commit_latencies(rounds: u32, pace: Duration) -> anyhow::Result<(f64, f
                 tokio::time::sleep_until((started + pace).into()).await;
             }
         }
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while received.load(Ordering::Relaxed) < COMMITS * streams as u64 {
-            ensure!(
-                Instant::now() < deadline,
-                "the streams did not receive every event"
-            );
-            tokio::time::sleep(PACE).await;
-        }
+        let have_all = async || {
+            Ok((received.load(Ordering::Relaxed) >= COMMITS * streams as u64).then_some(()))
+        };
+        wait_until("every event on every stream", have_all).await?;
         means[usize::from(streams > 0)].push(total.as_secs_f64() * 1e3 / COMMITS as f64);
     }
     Ok((percentile(&means[1], 0.5), percentile(&means[0], 0.5)))

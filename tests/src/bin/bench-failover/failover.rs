@@ -11,8 +11,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{EventView, MigrationState, NodeState};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::figures::{self, percentile};
 
 use crate::add_spread;
@@ -30,12 +31,8 @@ pub(super) async fn measure(
     fast: bool,
     result: &mut figures::Result,
 ) -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup {
-        fast,
-        relay: false,
-        ..Setup::default()
-    })
-    .await?;
+    let leases = if fast { Leases::Fast } else { Leases::Standard };
+    let mut cluster = TestCluster::start(Setup::new(3, leases)).await?;
     // Repeated kills must not quarantine a node.
     let settings = "cluster set losses_max=200 balance_auto=false";
     cluster.does(settings).await?;
@@ -72,15 +69,14 @@ async fn kill_once(cluster: &mut TestCluster, leader_dies: bool) -> anyhow::Resu
     let victim = names.find(|name| (*name == leader) == leader_dies);
     let victim = victim.context("no node to kill")?;
     // A restarted node may still report the VM's previous owner.
-    cluster
-        .wait("the VM on the node to kill", async || {
-            if cluster.vm(VM).await?.node == victim {
-                return Ok(Some(()));
-            }
-            ensure!(cluster.migrate(VM, &victim).await?.state() == MigrationState::CutOver);
-            Ok(None)
-        })
-        .await?;
+    wait_until("the VM on the node to kill", async || {
+        if cluster.vm(VM).await?.node == victim {
+            return Ok(Some(()));
+        }
+        ensure!(cluster.migrate(VM, &victim).await?.state() == MigrationState::CutOver);
+        Ok(None)
+    })
+    .await?;
     cluster.wait_progress(VM).await?;
     let at = cluster.local.index_of(&victim)?;
     let delay_ms = rand::random_range(0..KILL_WINDOW_MS);
@@ -89,15 +85,14 @@ async fn kill_once(cluster: &mut TestCluster, leader_dies: bool) -> anyhow::Resu
     cluster.local.kill_node(at);
     // The monitor is dead, so this number is final.
     let promised = cluster.witness(VM)?;
-    let events = cluster
-        .wait("a restart elsewhere", async || {
-            tokio::time::sleep(POLL_PAUSE).await;
-            let mut events = cluster.events().await?;
-            events.retain(|event| event.at_ms >= killed_ms);
-            let runs = events.iter().any(|event| event.kind == "vm.running");
-            Ok(runs.then_some(events))
-        })
-        .await?;
+    let events = wait_until("a restart elsewhere", async || {
+        tokio::time::sleep(POLL_PAUSE).await;
+        let mut events = cluster.events().await?;
+        events.retain(|event| event.at_ms >= killed_ms);
+        let runs = events.iter().any(|event| event.kind == "vm.running");
+        Ok(runs.then_some(events))
+    })
+    .await?;
     let guest = cluster.wait_progress(VM).await?;
     ensure!(
         promised > 0 && guest.found_at_boot >= promised,
@@ -110,13 +105,12 @@ async fn kill_once(cluster: &mut TestCluster, leader_dies: bool) -> anyhow::Resu
     let parts = split(killed_ms, &events, &log)?;
 
     cluster.local.start_node(at)?;
-    cluster
-        .wait("the node's return", async || {
-            let nodes = cluster.nodes().await?;
-            let are_up = nodes.iter().all(|node| node.state() == NodeState::Up);
-            Ok(are_up.then_some(()))
-        })
-        .await?;
+    wait_until("the node's return", async || {
+        let nodes = cluster.nodes().await?;
+        let are_up = nodes.iter().all(|node| node.state() == NodeState::Up);
+        Ok(are_up.then_some(()))
+    })
+    .await?;
     Ok(parts)
 }
 

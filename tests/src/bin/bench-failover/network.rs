@@ -76,7 +76,7 @@ async fn cut_once(lab: &NetworkLab, loses_quorum: bool) -> anyhow::Result<(f64, 
 /// Returns the rate of each node's NFS writes.
 async fn writes_per_s(lab: &NetworkLab) -> anyhow::Result<Vec<f64>> {
     // The writes of the previous state end meanwhile.
-    lab.beacon.wait_frame(&lab.cluster).await?;
+    lab.beacon.wait_frame().await?;
     tokio::time::sleep(OUTAGE).await;
     let mut counters = Vec::new();
     for node in NODES {

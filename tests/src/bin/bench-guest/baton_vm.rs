@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
 use proto::admin::{HotGuest, MigrationState, MigrationView, Transport, VmMigrateRequest};
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::loopback::Contents;
 use tests::pc;
 use tests::writer::{Hypervisor, Writer};
@@ -82,12 +82,7 @@ impl BatonVm {
         options: &str,
         volume_url: Option<&str>,
     ) -> anyhow::Result<BatonVm> {
-        let setup = Setup {
-            fast: false,
-            relay: false,
-            ..Setup::default()
-        };
-        let cluster = TestCluster::start(setup).await?;
+        let cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
         let volume = volume_url.map_or("vol-a", |_| "bench");
         if let Some(url) = volume_url {
             cluster.does(&format!("volume add {volume} {url}")).await?;

@@ -6,6 +6,7 @@
 use std::fs;
 
 use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
 use proto::admin::MigrationView;
 
 use crate::baton_vm::{BatonVm, Options, VM};
@@ -83,7 +84,7 @@ pub async fn migrate(ours: &BatonVm, how: Options, downtime_ms: u32) -> anyhow::
     cluster.arm(&node, HOLD)?;
     let id = ours.begin_migration(how, downtime_ms).await?;
     let is_held = async || Ok((holds()? > holds_before).then_some(()));
-    cluster.wait("the destination", is_held).await?;
+    wait_until("the destination", is_held).await?;
     let mut groups = find_groups(ours, source)?;
     cluster.arm(&node, "")?;
 

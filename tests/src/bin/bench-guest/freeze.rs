@@ -7,11 +7,11 @@ use std::path::Path;
 
 use anyhow::Context;
 use host_util::clock::boottime_ns;
+use host_util::testing::PATIENCE;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{MonitorStatus, Phase, RunPermit, WatchRequest};
-use tests::cluster::PATIENCE;
 use tests::figures::{self, percentile};
 use tonic::Streaming;
 

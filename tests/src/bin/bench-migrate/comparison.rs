@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use clusterctl::client::change;
 use proto::admin::{MigrationState, Transport, VmCreateRequest, VmMigrateRequest};
 use serde_json::json;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::figures::{self, percentile};
 use tests::linux::Terminal;
 use tests::loopback::Contents;
@@ -267,10 +267,8 @@ impl Baton {
     async fn start(cell: &Cell, writer: &Writer, folder: &Path) -> anyhow::Result<Baton> {
         let kernel = writer.build(folder, Hypervisor::Baton)?;
         let cluster = TestCluster::start(Setup {
-            fast: false,
             memory_mib: cell.memory_mib + 512,
-            relay: false,
-            ..Setup::default()
+            ..Setup::new(3, Leases::Standard)
         })
         .await?;
         let spec = json!({

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use clusterctl::client::change;
 use proto::admin::{MigrationCancelRequest, MigrationState, MigrationView, VmMigrateRequest};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::figures::{self, percentile};
 
 #[derive(Parser)]
@@ -235,10 +235,8 @@ async fn machine(
 ) -> anyhow::Result<(TestCluster, &'static str)> {
     // Fast leases or a relay would distort the result.
     let cluster = TestCluster::start(Setup {
-        fast: false,
         memory_mib: 3072,
-        relay: false,
-        ..Setup::default()
+        ..Setup::new(3, Leases::Standard)
     })
     .await?;
     let machine = TestVm {

@@ -1,7 +1,8 @@
 //! Drains 20 VMs with real processes, and compares the duration with the prediction.
 
 use anyhow::Context;
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::figures;
 
 const VMS: usize = 20;
@@ -30,12 +31,7 @@ pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
 
 /// Starts a cluster that has never migrated a VM, with all VMs on `n1`.
 async fn populated() -> anyhow::Result<TestCluster> {
-    let cluster = TestCluster::start(Setup {
-        relay: false,
-        fast: false,
-        ..Setup::default()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     cluster.does("cluster set balance_auto=false").await?;
     for number in 0..VMS {
         cluster
@@ -52,7 +48,7 @@ async fn populated() -> anyhow::Result<TestCluster> {
         let plan = cluster.does("drain n1 --dry-run -o json").await?;
         Ok(plan.contains("link test").then_some(()))
     };
-    cluster.wait("the link test", is_tested).await?;
+    wait_until("the link test", is_tested).await?;
     Ok(cluster)
 }
 
@@ -80,6 +76,6 @@ async fn drain_and_return(cluster: &TestCluster, limit_mib_s: u32) -> anyhow::Re
             .any(|node| node.name == "n1" && node.vms as usize == VMS && node.migrations_in == 0)
             .then_some(()))
     };
-    cluster.wait("the failback", have_returned).await?;
+    wait_until("the failback", have_returned).await?;
     Ok((took, predicted))
 }

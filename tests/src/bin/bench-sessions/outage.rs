@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clusterctl::client::change;
 use clusterctl::local::processes_of;
+use host_util::testing::wait_until;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, NodeState, Settings, SettingsSetRequest};
-use tests::cluster::{Setup, TestCluster, TestVm, faults};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::figures;
 
 use crate::rounds::{Pairs, Side, add_spread, median};
@@ -35,12 +36,7 @@ pub async fn measure(
     rounds: u32,
 ) -> anyhow::Result<()> {
     // Fast leases or a relay would distort the result.
-    let setup = Setup {
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    };
-    let mut cluster = TestCluster::start(setup).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     let measured = async {
         configure(&cluster).await?;
         server.add_to(&cluster).await?;
@@ -127,14 +123,14 @@ async fn failover_s(cluster: &mut TestCluster, vm: &TestVm) -> anyhow::Result<f6
     let at = cluster.local.index_of(&victim)?;
     for pid in processes_of(&cluster.local.nodes[at].folder) {
         // An error means that the process has exited.
-        let _ = faults::kill(Pid::from_raw(pid), Signal::SIGSTOP);
+        let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGSTOP);
     }
     let frozen = Instant::now();
     tokio::time::sleep(STOP_DELAY).await;
     // The witness file is the clock, because an API call could wait for the frozen node.
     let flushed = cluster.witness(&vm.name)?;
     let has_flushed = async || Ok((cluster.witness(&vm.name)? > flushed).then_some(()));
-    cluster.wait("a flush on another node", has_flushed).await?;
+    wait_until("a flush on another node", has_flushed).await?;
     let seconds = frozen.elapsed().as_secs_f64();
 
     cluster.local.kill_node(at);
@@ -147,7 +143,7 @@ async fn failover_s(cluster: &mut TestCluster, vm: &TestVm) -> anyhow::Result<f6
         let is_up = nodes.iter().all(|node| node.state() == NodeState::Up);
         Ok(is_up.then_some(()))
     };
-    cluster.wait("the node's return", is_back).await?;
+    wait_until("the node's return", is_back).await?;
     Ok(seconds)
 }
 

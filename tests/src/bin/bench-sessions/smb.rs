@@ -8,9 +8,9 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use tempfile::TempDir;
 use test_servers::samba::Samba;
-use tests::cluster::PATIENCE;
 use tests::figures;
 use tests::storage_bench::qemu_img::LOADS;
 use tokio::process::Command;

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationListRequest, MigrationState, NodeListRequest, NodeState};
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
@@ -45,14 +46,13 @@ impl RowRun<'_> {
     /// Waits until the other nodes report the node in that state.
     async fn declared(&self, role: Role, state: NodeState) -> anyhow::Result<()> {
         let name = self.name(role);
-        self.cluster
-            .wait(&format!("{name} to be {state:?}"), async || {
-                let mut api = self.api_without(role).await?;
-                let reply = api.api.node_list(NodeListRequest {}).await?;
-                let mut nodes = reply.into_inner().nodes.into_iter();
-                Ok((nodes.any(|it| it.name == name && it.state() == state)).then_some(()))
-            })
-            .await
+        wait_until(&format!("{name} to be {state:?}"), async || {
+            let mut api = self.api_without(role).await?;
+            let reply = api.api.node_list(NodeListRequest {}).await?;
+            let mut nodes = reply.into_inner().nodes.into_iter();
+            Ok((nodes.any(|it| it.name == name && it.state() == state)).then_some(()))
+        })
+        .await
     }
 
     async fn perform(&mut self, action: Action) -> anyhow::Result<()> {
@@ -88,12 +88,11 @@ impl RowRun<'_> {
             Action::Reached(role, name) => self.reached(role, name).await?,
             Action::Applied(role) => {
                 let node = self.name(role);
-                self.cluster
-                    .wait("the cutover applied", async || {
-                        let seen = self.cluster.seen_by(VM, node).await?;
-                        Ok((seen.node == self.destination).then_some(()))
-                    })
-                    .await?;
+                wait_until("the cutover applied", async || {
+                    let seen = self.cluster.seen_by(VM, node).await?;
+                    Ok((seen.node == self.destination).then_some(()))
+                })
+                .await?;
             }
             Action::Lost(role) => self.declared(role, NodeState::Lost).await?,
             Action::Isolated(role) => self.declared(role, NodeState::Isolated).await?,
@@ -122,13 +121,12 @@ impl RowRun<'_> {
                 .await?;
             }
             Action::Stops(role) => {
-                self.cluster
-                    .wait("its guest standing still", async || {
-                        let statuses = self.monitors_of(role).await?;
-                        ensure!(!statuses.is_empty(), "it has no monitor to look at");
-                        Ok(statuses.iter().all(is_paused).then_some(()))
-                    })
-                    .await?;
+                wait_until("its guest standing still", async || {
+                    let statuses = self.monitors_of(role).await?;
+                    ensure!(!statuses.is_empty(), "it has no monitor to look at");
+                    Ok(statuses.iter().all(is_paused).then_some(()))
+                })
+                .await?;
             }
             Action::StopStorage => {
                 let server = &mut self.cluster.local.nfs;
@@ -207,19 +205,17 @@ impl RowRun<'_> {
         role: Role,
         mut until: impl AsyncFnMut() -> anyhow::Result<Option<()>>,
     ) -> anyhow::Result<()> {
-        let looked = self
-            .cluster
-            .wait("the others' decision", async || {
-                let statuses = self.monitors_of(role).await?;
-                if statuses.is_empty() {
-                    return Ok(Some(Err(format!("{role:?} has no monitor to look at"))));
-                }
-                if let Some(status) = statuses.iter().find(|status| runs(status)) {
-                    return Ok(Some(Err(format!("{role:?}'s guest runs: {status:?}"))));
-                }
-                Ok(until().await?.map(Ok))
-            })
-            .await?;
+        let looked = wait_until("the others' decision", async || {
+            let statuses = self.monitors_of(role).await?;
+            if statuses.is_empty() {
+                return Ok(Some(Err(format!("{role:?} has no monitor to look at"))));
+            }
+            if let Some(status) = statuses.iter().find(|status| runs(status)) {
+                return Ok(Some(Err(format!("{role:?}'s guest runs: {status:?}"))));
+            }
+            Ok(until().await?.map(Ok))
+        })
+        .await?;
         looked.map_err(anyhow::Error::msg)
     }
 
@@ -238,7 +234,7 @@ impl RowRun<'_> {
             };
             Ok((!now.iter().any(unaware)).then_some(()))
         };
-        self.cluster.wait("its monitor to hear of it", heard).await
+        wait_until("its monitor to hear of it", heard).await
     }
 
     async fn kill_monitors(&self, role: Role) -> anyhow::Result<()> {
@@ -249,14 +245,13 @@ impl RowRun<'_> {
             // The process may have exited already.
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
-        self.cluster
-            .wait("the monitor's end", async || {
-                let left = clusterctl::local::processes_of(&folder);
-                // A new monitor may have started already.
-                let ended = !left.iter().any(|pid| killed.contains(pid));
-                Ok(ended.then_some(()))
-            })
-            .await
+        wait_until("the monitor's end", async || {
+            let left = clusterctl::local::processes_of(&folder);
+            // A new monitor may have started already.
+            let ended = !left.iter().any(|pid| killed.contains(pid));
+            Ok(ended.then_some(()))
+        })
+        .await
     }
 }
 

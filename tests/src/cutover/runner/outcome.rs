@@ -5,24 +5,24 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationState, VmState, VmView};
 
 use super::{Guest, RowRun, VM};
 use crate::counter::counted;
 use crate::cutover::Outcome;
-use crate::ensure_data;
 
 impl RowRun<'_> {
     /// Waits for the cutover or abort, and returns the time since the last action that could delay it.
     pub(super) async fn decided(&self) -> anyhow::Result<Duration> {
-        self.cluster
-            .wait("the log's decision", async || {
-                let view = self.view().await?;
-                Ok((view.state() != MigrationState::Active
-                    && view.state() != MigrationState::Queued)
-                    .then_some(()))
-            })
-            .await?;
+        wait_until("the log's decision", async || {
+            let view = self.view().await?;
+            Ok(
+                (view.state() != MigrationState::Active && view.state() != MigrationState::Queued)
+                    .then_some(()),
+            )
+        })
+        .await?;
         Ok(self.delay_since.elapsed())
     }
 
@@ -35,23 +35,21 @@ impl RowRun<'_> {
         let restarts = allowed.contains(&Outcome::Restarts);
         let guest = self.guest;
         // If a restart is required, wait for the boot: the old copy may still run for a moment.
-        let vm = self
-            .cluster
-            .wait(&format!("one of {allowed:?}"), async || {
-                let vm = self.cluster.vm(VM).await?;
-                let again = guest.boots(self.cluster).await? > self.boots;
-                let speaks = guest == Guest::Counting || vm.guest.is_some();
-                let there = vm.state() == VmState::Running && speaks;
-                let settled = again || allowed != [Outcome::Restarts];
-                Ok((there && settled).then_some(vm))
-            })
-            .await?;
+        let vm = wait_until(&format!("one of {allowed:?}"), async || {
+            let vm = self.cluster.vm(VM).await?;
+            let again = guest.boots(self.cluster).await? > self.boots;
+            let speaks = guest == Guest::Counting || vm.guest.is_some();
+            let there = vm.state() == VmState::Running && speaks;
+            let settled = again || allowed != [Outcome::Restarts];
+            Ok((there && settled).then_some(vm))
+        })
+        .await?;
         guest.progress(self.cluster).await?;
         match guest {
             Guest::SelfChecking => self.cluster.no_loss(VM)?,
             Guest::Counting => {
                 let now = counted(self.cluster, VM).await?.number;
-                ensure_data!(
+                ensure!(
                     now > self.number,
                     "its disk went back: {now} after {}",
                     self.number
@@ -89,16 +87,15 @@ impl RowRun<'_> {
 
     /// Waits until the cluster has exactly one monitor, on the VM's owner.
     async fn one_monitor_left(&self, vm: VmView) -> anyhow::Result<VmView> {
-        self.cluster
-            .wait(&format!("one monitor, on {}", vm.node), async || {
-                let mut found = Vec::new();
-                for member in &self.cluster.local.nodes {
-                    let processes = clusterctl::local::processes_of(&member.folder.join("vms"));
-                    found.extend(processes.iter().map(|_| member.name.clone()));
-                }
-                let vm = self.cluster.vm(VM).await?;
-                Ok((vm.state() == VmState::Running && found == [vm.node.clone()]).then_some(vm))
-            })
-            .await
+        wait_until(&format!("one monitor, on {}", vm.node), async || {
+            let mut found = Vec::new();
+            for member in &self.cluster.local.nodes {
+                let processes = clusterctl::local::processes_of(&member.folder.join("vms"));
+                found.extend(processes.iter().map(|_| member.name.clone()));
+            }
+            let vm = self.cluster.vm(VM).await?;
+            Ok((vm.state() == VmState::Running && found == [vm.node.clone()]).then_some(vm))
+        })
+        .await
     }
 }

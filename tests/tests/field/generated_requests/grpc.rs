@@ -3,12 +3,13 @@
 use anyhow::{Context, ensure};
 use bytes::{Buf, BufMut, Bytes};
 use cluster_model::Call;
+use host_util::testing::PATIENCE;
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor,
     MethodDescriptor, Value,
 };
-use tests::cluster::{PATIENCE, TestCluster};
+use tests::cluster::TestCluster;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};

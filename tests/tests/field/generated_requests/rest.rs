@@ -1,10 +1,11 @@
 //! Generates a request for each REST route from the server's OpenAPI document, and sends it.
 
 use anyhow::{Context, ensure};
+use host_util::testing::PATIENCE;
 use proto::admin::CaShowRequest;
 use reqwest::{Method, Url};
 use serde_json::{Map, Value, json};
-use tests::cluster::{PATIENCE, TestCluster};
+use tests::cluster::TestCluster;
 
 use super::values::Values;
 use super::{Caller, Exchange};

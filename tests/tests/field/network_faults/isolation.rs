@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
 use proto::monitor::Phase;
+use tests::beacon;
 use tests::chaos::network::{Network, Traffic};
-use tests::network_lab::{NetworkLab, SERVER, VMS, WORKER, monitors, others};
-use tests::{beacon, ensure_data};
+use tests::network_lab::{NetworkLab, SERVER, VMS, WORKER, others};
 
 use super::{OUTAGE, count_events, in_lab, isolate, wait_recovered, wait_shown};
 
@@ -20,24 +21,24 @@ async fn wait_restarted(lab: &NetworkLab, vm: &str) -> anyhow::Result<()> {
         let seen = lab.cluster.seen_by(vm, others(lab.host)[0]).await?;
         Ok((seen.node != lab.host && seen.state() == VmState::Running).then_some(()))
     };
-    (lab.cluster.wait(&format!("{vm}'s restart"), has_moved)).await
+    wait_until(&format!("{vm}'s restart"), has_moved).await
 }
 
 /// Waits until the former host's monitor of the VM has paused or exited.
 async fn wait_old_copy_stopped(lab: &NetworkLab, vm: &str) -> anyhow::Result<()> {
     let has_stopped = async || {
-        let monitors = monitors(&lab.cluster, lab.host).await?;
+        let monitors = lab.cluster.monitors(lab.host).await?;
         let mut copies = monitors.iter().filter(|it| it.vm_name == vm);
         Ok(copies.all(|it| it.phase() != Phase::Running).then_some(()))
     };
-    lab.cluster.wait("the old copy's end", has_stopped).await
+    wait_until("the old copy's end", has_stopped).await
 }
 
 /// Waits for the beacon's second boot, and checks that the first one had ended before it.
 async fn wait_second_beacon(lab: &NetworkLab) -> anyhow::Result<()> {
     wait_restarted(lab, beacon::NAME).await?;
     let has_booted = async || Ok((lab.beacon.boots() == 2).then_some(()));
-    lab.cluster.wait("the new beacon", has_booted).await?;
+    wait_until("the new beacon", has_booted).await?;
     wait_old_copy_stopped(lab, beacon::NAME).await?;
     lab.beacon.check()
 }
@@ -55,7 +56,7 @@ async fn wait_failover(lab: &NetworkLab, written: u64) -> anyhow::Result<()> {
     wait_restarted(lab, WORKER).await?;
     wait_old_copy_stopped(lab, WORKER).await?;
     let status = lab.cluster.worker(WORKER).await?;
-    ensure_data!(status.boots == 2 && status.found >= written, "{status:?}");
+    ensure!(status.boots == 2 && status.found >= written, "{status:?}");
     lab.wait_progress().await
 }
 
@@ -63,10 +64,10 @@ async fn wait_failover(lab: &NetworkLab, written: u64) -> anyhow::Result<()> {
 async fn wait_old_copies_gone(lab: &NetworkLab) -> anyhow::Result<()> {
     wait_recovered(lab).await?;
     let are_gone = async || {
-        let monitors = monitors(&lab.cluster, lab.host).await?;
+        let monitors = lab.cluster.monitors(lab.host).await?;
         Ok(monitors.is_empty().then_some(()))
     };
-    lab.cluster.wait("the old monitors' exit", are_gone).await
+    wait_until("the old monitors' exit", are_gone).await
 }
 
 #[test]
@@ -128,12 +129,12 @@ fn forced_stop_reaches_an_isolated_node() -> anyhow::Result<()> {
         let (frames, written) = (lab.beacon.frames(), lab.written()?);
         let is_silent = async || Ok((lab.pings.longest_gap() > OUTAGE).then_some(()));
         lab.baseline().await?;
-        lab.cluster.wait("unanswered pings", is_silent).await?;
+        wait_until("unanswered pings", is_silent).await?;
         partition.heal()?;
         wait_old_copies_gone(lab).await?;
         // The listener may have been one frame behind.
         ensure!(lab.beacon.frames() <= frames + 1, "a stopped guest sends");
-        ensure_data!(lab.written()? == written, "a stopped guest writes");
+        ensure!(lab.written()? == written, "a stopped guest writes");
         Ok(())
     })
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::NodeView;
 use tests::chaos::network::Network::{First, Second, Storage};
 use tests::chaos::network::{Network, NetworkFault, Traffic};
@@ -69,7 +70,7 @@ async fn cut_in_turn(
         let texts = alerts(&lab.cluster, ALERT).await?;
         Ok(texts.into_iter().find(|it| it.contains("no redundancy")))
     };
-    lab.cluster.wait("the alert's update", is_updated).await?;
+    wait_until("the alert's update", is_updated).await?;
 
     first.heal()?;
     let is_back = |nodes: &[NodeView]| nodes.iter().all(|node| node.links[0].state == "up");

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::monitor::Phase;
 use tests::chaos::network::{Network, Traffic};
-use tests::network_lab::{Baseline, NODES, NetworkLab, SERVER, VMS, monitors, others};
+use tests::network_lab::{Baseline, NODES, NetworkLab, SERVER, VMS, others};
 
 use super::{OUTAGE, count_events, cut_all_networks, in_lab, wait_recovered};
 
@@ -80,14 +81,14 @@ fn storage_stall_without_a_quorum_pauses_until_it_ends() -> anyhow::Result<()> {
         lab.runs_for(&before, OUTAGE).await?;
         let stall = Traffic::between(&[Network::Storage], &NODES, &[SERVER]).cut()?;
         let are_frozen = async || {
-            let monitors = monitors(&lab.cluster, lab.host).await?;
+            let monitors = lab.cluster.monitors(lab.host).await?;
             let frozen = monitors.iter().filter(|it| it.phase() == Phase::Frozen);
             Ok((frozen.count() == VMS.len()).then_some(()))
         };
-        lab.cluster.wait("the guests to pause", are_frozen).await?;
+        wait_until("the guests to pause", are_frozen).await?;
         let frames = lab.beacon.frames();
         let is_silent = async || Ok((lab.pings.longest_gap() > OUTAGE).then_some(()));
-        lab.cluster.wait("unanswered pings", is_silent).await?;
+        wait_until("unanswered pings", is_silent).await?;
         ensure!(lab.has_paused(&before).await?);
         // The listener may have been one frame behind.
         ensure!(lab.beacon.frames() <= frames + 1, "a paused guest sends");

@@ -7,11 +7,9 @@ use proto::admin::{HaStatusRequest, NodeState};
 use test_servers::ceph::Ceph;
 use test_servers::host::isolated;
 use test_servers::samba::Samba;
-use tests::cluster::{Setup, TestCluster, TestVm};
-use tests::ensure_data;
-use tests::network_lab::monitors;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
-use super::super::{setup, wait_state};
+use super::super::wait_state;
 use super::OUTAGE;
 
 /// Runs a test in its own namespaces, or reports it as skipped.
@@ -27,17 +25,13 @@ fn run(
 }
 
 async fn expirations(cluster: &TestCluster) -> anyhow::Result<u32> {
-    let monitors = monitors(cluster, "n1").await?;
+    let monitors = cluster.monitors("n1").await?;
     Ok(monitors.first().context("no monitor")?.lease_expirations)
 }
 
 /// Kills two of three nodes. `volume` has the arguments of `volume add`.
 async fn lose_quorum(volume: &str, is_fenced: bool) -> anyhow::Result<()> {
-    let default_leases = Setup {
-        fast: false,
-        ..setup()
-    };
-    let mut cluster = TestCluster::start(default_leases).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     cluster.does(&format!("volume add store {volume}")).await?;
     let vm = TestVm {
         volume: "store".into(),
@@ -56,9 +50,7 @@ async fn lose_quorum(volume: &str, is_fenced: bool) -> anyhow::Result<()> {
     if is_fenced {
         let end = Instant::now() + 5 * OUTAGE;
         while Instant::now() < end {
-            let flushed = cluster.witness("db")?;
-            let has_flushed = async || Ok((cluster.witness("db")? > flushed).then_some(()));
-            cluster.wait("a flush", has_flushed).await?;
+            cluster.wait_flush("db").await?;
         }
     } else {
         cluster.wait_frozen("db", "n1").await?;
@@ -70,7 +62,7 @@ async fn lose_quorum(volume: &str, is_fenced: bool) -> anyhow::Result<()> {
         wait_state(&cluster, node, NodeState::Up).await?;
     }
     let guest = cluster.wait_progress("db").await?;
-    ensure_data!(guest.found_at_boot == 0, "{guest:?}");
+    ensure!(guest.found_at_boot == 0, "{guest:?}");
     let pauses = expirations(&cluster).await? - before;
     ensure!(pauses == u32::from(!is_fenced), "{pauses} pauses");
     cluster.no_loss("db")

@@ -1,7 +1,8 @@
 //! Adds vCPUs and memory to a running Linux guest, and checks its topology, huge pages, CPU weight and overcommit.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster, TestVm};
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::pair::Pair;
 use tests::pc::worker_or_skip;
 
@@ -21,7 +22,7 @@ async fn guest_has(cluster: &TestCluster, vcpus: u32, memory_mib: u64) -> anyhow
         cluster.shell(VM, BRING_ONLINE).await?;
         cluster.shell(VM, &count).await.map(Some)
     };
-    cluster.wait(&count, has).await.map(drop)
+    wait_until(&count, has).await.map(drop)
 }
 
 /// Reads a setting of the monitor's control group, by its names in cgroup v1 and v2. `None` if it has no such group.
@@ -75,8 +76,8 @@ async fn grown_vm_migrates_with_its_limits() -> anyhow::Result<()> {
         return Ok(());
     }
     let setup = Setup {
-        nodes: 2,
-        ..Setup::default()
+        relay: true,
+        ..Setup::new(2, Leases::Standard)
     };
     let (cluster, folder) = (cluster(setup).await?, tempfile::tempdir()?);
     boot(&cluster, &format!("{GROWABLE} --numa-nodes 2 --tag team")).await?;
@@ -123,8 +124,9 @@ async fn vm_with_every_slot_used_migrates_resumes_and_fails_over() -> anyhow::Re
     }
     const FULL_MIB: u64 = 256 + 48 * 128;
     let setup = Setup {
+        relay: true,
         memory_mib: 8_192,
-        ..Setup::default()
+        ..Setup::new(3, Leases::Standard)
     };
     let mut cluster = cluster(setup).await?;
     boot(&cluster, GROWABLE).await?;
@@ -169,7 +171,11 @@ async fn grown_vm_uses_post_copy_and_reboots() -> anyhow::Result<()> {
     if !worker_or_skip("grown_vm_uses_post_copy_and_reboots") {
         return Ok(());
     }
-    let cluster = cluster(Setup::default()).await?;
+    let cluster = cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
+    })
+    .await?;
     boot(&cluster, &GROWABLE.replace("bios", "uefi")).await?;
     // Without KVM, added memory would make the migration pause the guest instead.
     cluster.does("vm set pc --cpu 2").await?;
@@ -183,9 +189,7 @@ async fn grown_vm_uses_post_copy_and_reboots() -> anyhow::Result<()> {
             .any(|it| it.kind == "migration.memory-whole")
             .then_some(()))
     };
-    cluster
-        .wait(&format!("the end of post-copy in {id}"), is_whole)
-        .await?;
+    wait_until(&format!("the end of post-copy in {id}"), is_whole).await?;
     wait_working(&cluster, 1).await?;
     cluster.shell(VM, "worker pause 50").await?;
     cluster.does("vm set pc --memory 640").await?;
@@ -204,13 +208,7 @@ async fn grown_vm_moves_between_clusters() -> anyhow::Result<()> {
     if !worker_or_skip("grown_vm_moves_between_clusters") {
         return Ok(());
     }
-    let setup = Setup {
-        nodes: 1,
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    };
-    let pair = Pair::start(setup, "").await?;
+    let pair = Pair::start(Setup::new(1, Leases::Standard), "").await?;
     let outcome = async {
         pair.0[0].import_worker().await?;
         boot(&pair.0[0], GROWABLE).await?;
@@ -235,9 +233,9 @@ async fn failover_reserve_and_memory_pressure_stop_growth() -> anyhow::Result<()
         return Ok(());
     }
     let setup = Setup {
-        nodes: 2,
+        relay: true,
         memory_mib: 1_024,
-        ..Setup::default()
+        ..Setup::new(2, Leases::Standard)
     };
     let (cluster, folder) = (cluster(setup).await?, tempfile::tempdir()?);
     boot(&cluster, GROWABLE).await?;
@@ -274,7 +272,7 @@ async fn failover_reserve_and_memory_pressure_stop_growth() -> anyhow::Result<()
         let status = cluster.does("cluster status -o json").await?;
         Ok(status.contains("memory-pressure").then_some(()))
     };
-    cluster.wait("the alert", is_raised).await
+    wait_until("the alert", is_raised).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -299,7 +297,11 @@ async fn vm_in_huge_pages_grows_and_migrates() -> anyhow::Result<()> {
     if !worker_or_skip("vm_in_huge_pages_grows_and_migrates") {
         return Ok(());
     }
-    let cluster = cluster(Setup::default()).await?;
+    let cluster = cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
+    })
+    .await?;
     boot(&cluster, &format!("{GROWABLE} --huge-pages 2MiB")).await?;
     cluster.does("vm set pc --memory 384").await?;
     guest_has(&cluster, 1, 384).await?;

@@ -1,6 +1,8 @@
 //! The CPU that a real guest sees.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
+use tests::cluster::{Leases, Setup, TestCluster};
 
 use super::{VM, boot, cluster, wait_working};
 
@@ -9,7 +11,7 @@ async fn guest_keeps_its_cpu_until_restart() -> anyhow::Result<()> {
     if !tests::all_or_skip("guest_keeps_its_cpu_until_restart") {
         return Ok(());
     }
-    let cluster = cluster(crate::setup()).await?;
+    let cluster = cluster(Setup::nodes(2)).await?;
     let is_amd = cluster.does("cpu").await?.contains("cpu_baseline_amd");
     let (vendor, other) = if is_amd {
         ("amd", "intel")
@@ -63,10 +65,9 @@ async fn host_that_loses_kvm_loses_its_vm() -> anyhow::Result<()> {
         return Ok(());
     }
     let accelerator = |name: &str| [("BATON_QEMU_ACCEL".to_owned(), name.to_owned())];
-    let mut setup = super::hosts::patient();
-    setup.nodes = 2;
+    let mut setup = Setup::new(2, Leases::Short);
     setup.environment.extend(accelerator("kvm"));
-    let mut cluster = tests::cluster::TestCluster::start(setup).await?;
+    let mut cluster = TestCluster::start(setup).await?;
     // The scheduler prefers the emptier node.
     tests::counter::start(&cluster, "other", "n1").await?;
     cluster
@@ -78,9 +79,9 @@ async fn host_that_loses_kvm_loses_its_vm() -> anyhow::Result<()> {
     let _boot_id = change_boot_id()?;
     cluster.local.start_node(1)?;
     let has_moved = async || Ok((cluster.vm(VM).await?.node == "n1").then_some(()));
-    cluster.wait("the failover", has_moved).await?;
+    wait_until("the failover", has_moved).await?;
     let has_alert = async || Ok(cluster.does("status").await?.find("n2 does not use KVM"));
-    cluster.wait("the alert", has_alert).await?;
+    wait_until("the alert", has_alert).await?;
     cluster
         .refuses("migrate other --to n2", "does not use KVM")
         .await

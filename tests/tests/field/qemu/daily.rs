@@ -1,9 +1,9 @@
 //! Everyday VM commands, verified from inside the guest.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::VmState;
-use tests::cluster::TestCluster;
-use tests::ensure_data;
+use tests::cluster::{Setup, TestCluster};
 use tests::pc::{worker_iso, worker_or_skip};
 
 use super::{VM, boot, cluster, guest_finds, wait_working};
@@ -13,7 +13,7 @@ async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
     if !tests::all_or_skip("daily_verbs") || !worker_or_skip("daily_verbs") {
         return Ok(());
     }
-    let cluster = cluster(crate::setup()).await?;
+    let cluster = cluster(Setup::nodes(3)).await?;
     let folder = tempfile::tempdir()?;
     let folder = folder.path().display().to_string();
     boot(&cluster, "--firmware bios --tpm --memory 256").await?;
@@ -31,14 +31,14 @@ async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
     cluster.does("vm pause pc").await?;
     cluster.does("vm migrate pc --to n2").await?;
     let paused = async || Ok((cluster.vm(VM).await?.state() == VmState::Paused).then_some(()));
-    cluster.wait("it to stand still there too", paused).await?;
+    wait_until("it to stand still there too", paused).await?;
     cluster.does("vm resume pc").await?;
     guest_finds(&cluster, HAS_CD).await?;
 
     remembers(&cluster).await?;
     changes_by_a_file(&cluster, &format!("{folder}/pc.yaml")).await?;
     // The TPM's state has survived a migration, a memory snapshot and a restart.
-    ensure_data!(cluster.shell(VM, "worker tpm").await?.parse() == Ok(count + 1));
+    ensure!(cluster.shell(VM, "worker tpm").await?.parse() == Ok(count + 1));
     cluster.does("vm rename pc old").await?;
     cluster.does("vm shutdown old").await?;
     ensure!(cluster.vm("old").await?.state() == VmState::Stopped);
@@ -90,13 +90,13 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
             "sync; echo 3 >/proc/sys/vm/drop_caches; cat /word /data/word",
         )
         .await?;
-    ensure_data!(words == "then\nthen", "{words}");
+    ensure!(words == "then\nthen", "{words}");
     cluster.does("vm snapshot delete pc then --yes").await?;
     let is_gone = async || {
         let listed = cluster.does("vm snapshot list pc --all -o json").await?;
         Ok((!listed.contains("\"then\"")).then_some(()))
     };
-    cluster.wait("the snapshot's removal", is_gone).await
+    wait_until("the snapshot's removal", is_gone).await
 }
 
 async fn changes_by_a_file(cluster: &TestCluster, file: &str) -> anyhow::Result<()> {

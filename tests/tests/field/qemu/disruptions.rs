@@ -1,9 +1,9 @@
 //! A guest with disk and network load survives migrations, a drain, an abort, a freeze and a lost storage path.
 
 use anyhow::{Context, ensure};
-use host_util::testing::by_tier;
+use host_util::testing::{by_tier, wait_until};
 use proto::admin::MigrationState;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::counter::children;
 use tests::lab;
 use tests::pc::{ADDRESS, worker_or_skip};
@@ -25,7 +25,11 @@ fn loaded_guest_survives_disruptions() -> anyhow::Result<()> {
 }
 
 async fn scenario() -> anyhow::Result<()> {
-    let cluster = cluster(Setup::default()).await?;
+    let cluster = cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
+    })
+    .await?;
     cluster
         .does("network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3")
         .await?;
@@ -62,9 +66,7 @@ async fn scenario() -> anyhow::Result<()> {
             .contains(ADDRESS)
             .then_some(()))
     };
-    cluster
-        .wait("its agent's word of its address", told)
-        .await?;
+    wait_until("its agent's word of its address", told).await?;
     freezes_and_has_its_clock_set(&cluster).await?;
 
     let host = cluster.vm(VM).await?.node;
@@ -127,12 +129,7 @@ async fn check_silence_until_abort(cluster: &TestCluster, drained: &str) -> anyh
         .context("a third node")?;
     cluster.arm(&to.name, "agent.before_cutover=hold")?;
     let id = cluster.begin_migration(VM, &to.name).await?;
-    let held = async || {
-        Ok(std::fs::read_to_string(to.folder.join("clusterd.log"))?
-            .contains("failpoint holds")
-            .then_some(()))
-    };
-    cluster.wait("the doubt", held).await?;
+    cluster.wait_held(&to.name, 1).await?;
     has_no_effect(cluster).await?;
     cluster.does(&format!("migration cancel {id}")).await?;
     cluster.arm(&to.name, "")?;

@@ -1,8 +1,7 @@
 //! UEFI variables, TPM state and boot devices.
 
 use anyhow::{Context, ensure};
-use tests::cluster::TestCluster;
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::pc::{WORKER_DISK, worker_iso, worker_or_skip};
 
 use super::{VM, boot, cluster, fail_over, wait_working};
@@ -16,7 +15,7 @@ async fn check_and_increment(cluster: &TestCluster, vm: &str, count: u64) -> any
             &format!("worker efi get; worker tpm; worker efi set at-{next}; sync"),
         )
         .await?;
-    ensure_data!(
+    ensure!(
         output == format!("at-{count}\n{next}"),
         "after {count}: {output}"
     );
@@ -29,7 +28,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
     if !tests::all_or_skip("secure_boot") || !worker_or_skip("secure_boot") {
         return Ok(());
     }
-    let mut cluster = cluster(crate::setup()).await?;
+    let mut cluster = cluster(Setup::new(3, Leases::Standard)).await?;
     boot(&cluster, "--os windows-11 --cpu 1 --memory 512").await?;
     ensure!(cluster.shell(VM, "worker secure-boot").await? == "1");
     let first: u64 = cluster.shell(VM, "worker tpm").await?.parse()?;
@@ -66,7 +65,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
 #[ignore = "boots four times: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn boots_from_cd_any_bus_and_custom_firmware() -> anyhow::Result<()> {
-    let cluster = cluster(crate::setup()).await?;
+    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
     cluster
         .does(&format!(
             "image import {} --name cd",

@@ -4,12 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::ensure;
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::pc::worker_or_skip;
 use tests::{counter, lab};
 
-use super::hosts::{install_qemu, patient, wait_counting};
+use super::hosts::{install_qemu, wait_counting};
 use super::{VM, boot, cluster, guest_finds, wait_working};
 
 fn command_line(cluster: &TestCluster, node: &str) -> anyhow::Result<String> {
@@ -28,7 +27,7 @@ async fn a_revision_survives_clone_restore_and_apply() -> anyhow::Result<()> {
     if !tests::all_or_skip("a_revision_survives") {
         return Ok(());
     }
-    let cluster = TestCluster::start(patient()).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     counter::start(&cluster, VM, "n1").await?;
     ensure!(command_line(&cluster, "n1")?.contains("hpet=off"));
     restart_with(&cluster, "--hardware-revision 1").await?;
@@ -86,7 +85,7 @@ async fn node_check_names_a_device_that_qemu_lacks() -> anyhow::Result<()> {
     let environment = [("BATON_QEMU".to_owned(), wrapper)].into();
     let cluster = TestCluster::start(Setup {
         environment,
-        ..patient()
+        ..Setup::default()
     })
     .await?;
     let checked = cluster.ctl(&["node", "check", "n1", "--json"]).await?.out;
@@ -113,7 +112,7 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
         );
     }
     tokio::runtime::Runtime::new()?.block_on(async {
-        let cluster = cluster(crate::setup()).await?;
+        let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
         cluster
             .does("network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3")
             .await?;
@@ -140,10 +139,10 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
         wait_working(&cluster, 1).await?;
         guest_finds(&cluster, "grep -x 9000 /sys/class/net/eth0/mtu").await?;
         let read = format!("for d in {blank}; do head -n 1 $d | grep -x $d; done | wc -l");
-        ensure_data!(cluster.shell(VM, &read).await? == "31");
+        ensure!(cluster.shell(VM, &read).await? == "31");
         restart_with(&cluster, "--firmware bios").await?;
         wait_working(&cluster, 2).await?;
-        ensure_data!(cluster.shell(VM, &read).await? == "31");
+        ensure!(cluster.shell(VM, &read).await? == "31");
         Ok(())
     })
 }
@@ -154,7 +153,7 @@ async fn under_kvm_a_guest_with_256_vcpus_migrates() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("256_vcpus") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(patient()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     for node in ["n1", "n2"] {
         install_qemu(&mut cluster, node, ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     }

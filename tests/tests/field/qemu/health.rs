@@ -1,8 +1,9 @@
 //! Panics, watchdogs and silent agents apply `--on-crash`.
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use proto::admin::VmState;
-use tests::cluster::TestCluster;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::pc::worker_or_skip;
 
 use super::{VM, boot, cluster, probe, wait_working};
@@ -13,7 +14,7 @@ async fn crashes(cluster: &TestCluster, cause: &str, state: VmState) -> anyhow::
         let is_logged = cluster.does("events").await?.contains(cause);
         Ok((is_logged && cluster.vm(VM).await?.state() == state).then_some(()))
     };
-    cluster.wait(cause, has_crashed).await
+    wait_until(cause, has_crashed).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,9 +36,7 @@ async fn a_panic_or_an_expired_watchdog_applies_on_crash() -> anyhow::Result<()>
             .await?
             .find("timeout is inactive"))
     };
-    cluster
-        .wait("the warning about the missing agent", warns)
-        .await?;
+    wait_until("the warning about the missing agent", warns).await?;
 
     let _console = probe::send(&cluster, "p").await?;
     crashes(&cluster, "has panicked", VmState::Running).await?;
@@ -60,10 +59,10 @@ async fn a_silent_agent_restarts_the_vm_unless_it_is_paused() -> anyhow::Result<
     if !worker_or_skip("a_silent_agent") {
         return Ok(());
     }
-    let cluster = cluster(crate::setup()).await?;
+    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
     boot(&cluster, "--firmware bios --memory 256 --agent-timeout 30s").await?;
     let answers = async || Ok(cluster.vm(VM).await?.agent.then_some(()));
-    cluster.wait("the agent", answers).await?;
+    wait_until("the agent", answers).await?;
     cluster.shell(VM, "killall -STOP qemu-ga").await?;
     cluster.does("vm pause pc").await?;
     // The length of the pause is what is tested.

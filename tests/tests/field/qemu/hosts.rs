@@ -3,9 +3,9 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use anyhow::ensure;
-use nix::sys::signal::Signal;
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::counter::{self, children, counted, counts_beyond};
 
 use super::VM;
@@ -31,22 +31,15 @@ pub(super) async fn install_qemu(
         let says = |qemu: &str| qemu.ends_with(known) && qemu.is_empty() == known.is_empty();
         Ok(nodes.find(|it| it.name == node && says(&it.qemu)).map(drop))
     };
-    cluster.wait("word of its QEMU", is_known).await
+    wait_until("word of its QEMU", is_known).await
 }
 
 pub(super) async fn wait_counting(cluster: &TestCluster, boots: u32) -> anyhow::Result<()> {
     let booted = async || Ok(Some(counted(cluster, VM).await?).filter(|now| now.boots >= boots));
-    let was = cluster.wait(&format!("its boot {boots}"), booted).await?;
+    let was = wait_until(&format!("its boot {boots}"), booted).await?;
     let now = counts_beyond(cluster, VM, was.number + 5).await?;
     ensure!(now.boots == boots, "not its boot {boots}: {now:?}");
     Ok(())
-}
-
-pub(super) fn patient() -> Setup {
-    Setup {
-        fast: false,
-        ..crate::setup()
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +47,7 @@ async fn qemu_is_confined_supervised_and_required() -> anyhow::Result<()> {
     if !tests::all_or_skip("qemu_is_confined") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(patient()).await?;
+    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     counter::start(&cluster, VM, "n1").await?;
     // The guest reboots itself once.
     wait_counting(&cluster, 2).await?;
@@ -131,9 +124,8 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
     std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755))?;
     let programs = [("n1".to_owned(), folder.path().to_owned())].into();
     let cluster = TestCluster::start(Setup {
-        nodes: 1,
         programs,
-        ..patient()
+        ..Setup::default()
     })
     .await?;
     cluster
@@ -152,7 +144,7 @@ async fn migration_to_an_older_qemu_is_refused() -> anyhow::Result<()> {
         return Ok(());
     }
     let old = tests::pc::old_qemu()?.display().to_string();
-    let mut cluster = TestCluster::start(patient()).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     install_qemu(&mut cluster, "n1", (&old, "kvm"), "7.2 (kvm)").await?;
     install_qemu(&mut cluster, "n2", ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     counter::start(&cluster, VM, "n1").await?;

@@ -1,8 +1,8 @@
 //! Adds and removes a running Linux guest's disks and NICs, together with migrations, backups and failures.
 
 use anyhow::{Context, ensure};
-use host_util::testing::by_tier;
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::{by_tier, wait_until};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::lab;
 use tests::pc::worker_or_skip;
 
@@ -22,7 +22,7 @@ fn in_lab(
     }
     lab::enter()?;
     tokio::runtime::Runtime::new()?.block_on(async {
-        let cluster = cluster(Setup::default()).await?;
+        let cluster = cluster(Setup::new(3, Leases::Short)).await?;
         let network = "network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3";
         cluster.does(network).await?;
         scenario(cluster).await
@@ -55,7 +55,7 @@ async fn write(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<
 async fn holds(cluster: &TestCluster, disk: &str, text: &str) -> anyhow::Result<()> {
     let read = format!("blockdev --flushbufs {disk} && head -n 1 {disk} | grep -x {text}");
     let found = guest_finds(cluster, &read).await;
-    tests::ensure_data!(found.is_ok(), "{found:?}");
+    ensure!(found.is_ok(), "{found:?}");
     Ok(())
 }
 
@@ -75,7 +75,7 @@ async fn io_is_measured(cluster: &TestCluster) -> anyhow::Result<()> {
         };
         Ok(families.iter().all(has_bytes).then_some(()))
     };
-    cluster.wait("the I/O metrics", measured).await
+    wait_until("the I/O metrics", measured).await
 }
 
 async fn has_disk_threads(cluster: &TestCluster, expected: usize) -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ async fn has_disk_threads(cluster: &TestCluster, expected: usize) -> anyhow::Res
         let threads = names.filter(|name| name == b"disk\n").count();
         Ok((threads == expected).then_some(()))
     };
-    cluster.wait("one thread for each disk", is_expected).await
+    wait_until("one thread for each disk", is_expected).await
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn disks_grow_and_are_added_despite_snapshots() -> anyhow::Result<()> {
             write(&cluster, "/dev/vdb", volume).await?;
         }
         fail_over(&mut cluster).await?;
-        tests::ensure_data!(read(&cluster, "pc --disk 1 --snapshot small").await? == small);
+        ensure!(read(&cluster, "pc --disk 1 --snapshot small").await? == small);
         cluster.does("vm stop pc --force").await?;
         cluster.does("-y vm snapshot revert pc small").await?;
         cluster.does("vm start pc").await?;
@@ -250,14 +250,7 @@ fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
             cluster
                 .does("--no-wait vm set pc --add-disk vol-a:1MiB")
                 .await?;
-            let log = cluster.local.nodes[at].folder.join("clusterd.log");
-            let is_held = async || {
-                let count = std::fs::read_to_string(&log)?
-                    .matches("failpoint holds")
-                    .count();
-                Ok((count >= held).then_some(()))
-            };
-            cluster.wait(failpoint, is_held).await?;
+            cluster.wait_held(&node, held).await?;
             cluster.local.kill_clusterd(at);
             cluster.arm(&node, "")?;
             cluster.local.start_node(at)?;
@@ -284,5 +277,5 @@ async fn applied(cluster: &TestCluster) -> anyhow::Result<()> {
         let vm = cluster.vm(VM).await?;
         Ok((vm.next.is_none() && vm.hotplugging.is_empty()).then_some(()))
     };
-    cluster.wait("the pending change", is_applied).await
+    wait_until("the pending change", is_applied).await
 }

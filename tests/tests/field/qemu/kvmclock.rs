@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
+use host_util::testing::wait_until;
 use tests::cluster::TestCluster;
-use tests::ensure_data;
 
 use super::probe;
 
@@ -45,7 +46,7 @@ async fn kvmclock_continues_after_a_paused_guest_has_moved() -> anyhow::Result<(
         let reading = read_after(&cluster, &[pause, resume]).await?;
         Ok((reading.clock >= UPTIME_MIN).then_some(reading))
     };
-    let mut before = cluster.wait("the guest's uptime", is_old_enough).await?;
+    let mut before = wait_until("the guest's uptime", is_old_enough).await?;
     let through_a_snapshot = [
         pause,
         back,
@@ -60,7 +61,7 @@ async fn kvmclock_continues_after_a_paused_guest_has_moved() -> anyhow::Result<(
         &[there],
     ] {
         let after = read_after(&cluster, commands).await?;
-        ensure_data!(
+        ensure!(
             (before.clock..began.elapsed()).contains(&after.clock)
                 && after.resumptions == before.resumptions + 1,
             "{commands:?}: {before:?}, then {after:?}"

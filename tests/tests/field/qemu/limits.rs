@@ -1,7 +1,8 @@
 //! Limits a guest's disk and NIC, changes its network in place, and boots it from the network.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Setup, TestCluster};
+use host_util::testing::PATIENCE;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::lab;
 use tests::limit_bench::{read_rate, receive_rate, send_rate};
 use tests::pc::worker_or_skip;
@@ -14,6 +15,7 @@ const PING: &str = "ping -c 1 -W 1 10.77.0.1";
 
 fn in_lab(
     test: &str,
+    setup: Setup,
     scenario: impl AsyncFnOnce(TestCluster) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if !tests::all_or_skip(test) || !worker_or_skip(test) {
@@ -23,7 +25,7 @@ fn in_lab(
     tokio::runtime::Runtime::new()?.block_on(async {
         let setup = Setup {
             bridge: Some(lab::SWITCH.into()),
-            ..Setup::default()
+            ..setup
         };
         scenario(cluster(setup).await?).await
     })
@@ -52,7 +54,7 @@ async fn is_limited(cluster: &TestCluster) -> anyhow::Result<()> {
 
 #[test]
 fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
-    in_lab("qemu_limits", async |cluster| {
+    in_lab("qemu_limits", Setup::nodes(2), async |cluster| {
         run("ip link add other up type bridge")?;
         let devices = "--disk vol-a:64MiB --nic other,link=down";
         boot(&cluster, &format!("--firmware bios --memory 256 {devices}")).await?;
@@ -96,20 +98,24 @@ fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long qemu"]
 fn limits_apply_to_added_devices_and_after_a_failover() -> anyhow::Result<()> {
-    in_lab("qemu_limits_failover", async |mut cluster| {
-        boot(&cluster, "--firmware bios --memory 256").await?;
-        let devices = "--add-disk vol-a:8MiB,read-iops=20 --add-nic lan,rate=256KiB/s";
-        cluster.does(&format!("vm set pc {devices}")).await?;
-        guest_finds(&cluster, "[ -b /dev/vdb ]").await?;
-        is_limited(&cluster).await?;
-        cluster.does("vm resize pc 16MiB --disk 1").await?;
-        is_limited(&cluster).await?;
-        fail_over(&mut cluster).await?;
-        is_limited(&cluster).await?;
-        let devices = run("ip -brief link show type ifb")?;
-        ensure!(devices.matches("bt").count() == 1, "{devices}");
-        Ok(())
-    })
+    in_lab(
+        "qemu_limits_failover",
+        Setup::new(3, Leases::Standard),
+        async |mut cluster| {
+            boot(&cluster, "--firmware bios --memory 256").await?;
+            let devices = "--add-disk vol-a:8MiB,read-iops=20 --add-nic lan,rate=256KiB/s";
+            cluster.does(&format!("vm set pc {devices}")).await?;
+            guest_finds(&cluster, "[ -b /dev/vdb ]").await?;
+            is_limited(&cluster).await?;
+            cluster.does("vm resize pc 16MiB --disk 1").await?;
+            is_limited(&cluster).await?;
+            fail_over(&mut cluster).await?;
+            is_limited(&cluster).await?;
+            let devices = run("ip -brief link show type ifb")?;
+            ensure!(devices.matches("bt").count() == 1, "{devices}");
+            Ok(())
+        },
+    )
 }
 
 /// Waits for a DHCP request from boot firmware.
@@ -123,31 +129,35 @@ async fn asks_for_a_boot_file(server: &UdpSocket) -> anyhow::Result<()> {
             }
         }
     };
-    let asked = tokio::time::timeout(tests::linux::PATIENCE, asked).await;
+    let asked = tokio::time::timeout(PATIENCE, asked).await;
     asked.context("no PXE request")?
 }
 
 #[test]
 #[ignore = "long tier: .ci/long qemu"]
 fn diskless_and_installed_vms_boot_from_the_network() -> anyhow::Result<()> {
-    in_lab("qemu_network_boot", async |cluster| {
-        for options in [
-            "--firmware bios --network-boot last",
-            "--firmware bios --boot network --disk vol-a:40MiB:worker",
-            "--firmware uefi --boot network --disk vol-a:40MiB:worker",
-        ] {
-            let server = UdpSocket::bind("0.0.0.0:67").await?;
-            let create = format!("vm create pc --memory 256 --nic lan {options}");
-            cluster.does(&create).await?;
-            asks_for_a_boot_file(&server).await?;
-            let to = lab::next_node(&cluster, VM, 0).await?;
-            cluster.does(&format!("vm migrate pc --to {to}")).await?;
-            cluster.does("vm reset pc").await?;
-            drop(server);
-            asks_for_a_boot_file(&UdpSocket::bind("0.0.0.0:67").await?).await?;
-            cluster.does("vm stop pc --force").await?;
-            cluster.does("vm delete pc --yes").await?;
-        }
-        Ok(())
-    })
+    in_lab(
+        "qemu_network_boot",
+        Setup::new(3, Leases::Standard),
+        async |cluster| {
+            for options in [
+                "--firmware bios --network-boot last",
+                "--firmware bios --boot network --disk vol-a:40MiB:worker",
+                "--firmware uefi --boot network --disk vol-a:40MiB:worker",
+            ] {
+                let server = UdpSocket::bind("0.0.0.0:67").await?;
+                let create = format!("vm create pc --memory 256 --nic lan {options}");
+                cluster.does(&create).await?;
+                asks_for_a_boot_file(&server).await?;
+                let to = lab::next_node(&cluster, VM, 0).await?;
+                cluster.does(&format!("vm migrate pc --to {to}")).await?;
+                cluster.does("vm reset pc").await?;
+                drop(server);
+                asks_for_a_boot_file(&UdpSocket::bind("0.0.0.0:67").await?).await?;
+                cluster.does("vm stop pc --force").await?;
+                cluster.does("vm delete pc --yes").await?;
+            }
+            Ok(())
+        },
+    )
 }

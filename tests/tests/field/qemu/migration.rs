@@ -1,17 +1,16 @@
 //! The migration options with a Linux guest on QEMU: transports, link failures, reboots, throttling and post-copy.
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::Signal;
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, MigrationView, Transport, VmState};
-use tests::cluster::faults::kill;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::counter;
 use tests::loopback::Contents;
 use tests::pc::worker_or_skip;
 use tests::writer::{Hypervisor, Writer};
 
-use super::hosts::patient;
 use super::{VM, boot, cluster, wait_working};
 
 const MIB: u64 = 1 << 20;
@@ -20,7 +19,11 @@ async fn booted(test: &str) -> anyhow::Result<Option<TestCluster>> {
     if !tests::all_or_skip(test) || !worker_or_skip(test) {
         return Ok(None);
     }
-    let cluster = cluster(Setup::default()).await?;
+    let cluster = cluster(Setup {
+        relay: true,
+        ..Setup::new(3, Leases::Standard)
+    })
+    .await?;
     boot(&cluster, "--firmware bios --memory 256").await?;
     Ok(Some(cluster))
 }
@@ -44,7 +47,7 @@ async fn reached(
         let view: MigrationView = serde_json::from_str(&cluster.does(&line).await?)?;
         Ok(Some(view).filter(|view| holds(view) || view.state() == MigrationState::Aborted))
     };
-    let view = cluster.wait(what, look).await?;
+    let view = wait_until(what, look).await?;
     ensure!(holds(&view), "aborted before {what}: {}", view.reason);
     Ok(view)
 }
@@ -82,7 +85,7 @@ async fn each_transport_is_applied_and_reported() -> anyhow::Result<()> {
     let before = resident().await?;
     cluster.shell(VM, "rm /run/filled").await?;
     let has_shrunk = async || Ok((resident().await? + 40 * MIB < before).then_some(()));
-    cluster.wait("the report of free pages", has_shrunk).await?;
+    wait_until("the report of free pages", has_shrunk).await?;
     // These nodes have no RDMA device.
     let freed = migrate(&cluster, "--transport rdma").await?;
     ensure!(freed.transport() == Transport::Multichannel);
@@ -167,7 +170,7 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
     let source = Pid::from_raw(vm.monitor_pid.try_into()?);
     let id = begin_post_copy(&cluster, "n2").await?;
     let has_moved = async || Ok((cluster.vm(VM).await?.node == "n2").then_some(()));
-    cluster.wait("the cutover", has_moved).await?;
+    wait_until("the cutover", has_moved).await?;
     let events = async |kind: &str| {
         let events = cluster.events().await?;
         Ok::<_, anyhow::Error>(events.iter().any(|event| event.kind == kind))
@@ -178,12 +181,12 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
             let is_frozen = cluster.vm(VM).await?.state() == VmState::Frozen;
             Ok((is_frozen || events("migration.memory-whole").await?).then_some(is_frozen))
         };
-        let was_frozen = cluster.wait("a frozen VM", waits).await?;
+        let was_frozen = wait_until("a frozen VM", waits).await?;
         println!("frozen during post-copy: {was_frozen}");
         let _ = kill(source, Signal::SIGCONT);
     }
     let is_whole = async || Ok(events("migration.memory-whole").await?.then_some(()));
-    cluster.wait("the end of post-copy", is_whole).await?;
+    wait_until("the end of post-copy", is_whole).await?;
     wait_working(&cluster, 1).await?;
     let view = finished(&cluster, &id).await?;
     ensure!(
@@ -200,7 +203,14 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
 
 /// Boots a guest that fills its memory and keeps rewriting part of it.
 async fn writing(writer: Writer) -> anyhow::Result<TestCluster> {
-    let (cluster, folder) = (cluster(Setup::default()).await?, tempfile::tempdir()?);
+    let (cluster, folder) = (
+        cluster(Setup {
+            relay: true,
+            ..Setup::new(3, Leases::Standard)
+        })
+        .await?,
+        tempfile::tempdir()?,
+    );
     let image = writer.build(folder.path(), Hypervisor::Qemu)?;
     std::fs::File::options()
         .write(true)
@@ -275,7 +285,10 @@ async fn a_guest_that_reboots_at_the_switchover_is_not_restarted() -> anyhow::Re
     if !tests::all_or_skip("reboots_at_the_switchover") {
         return Ok(());
     }
-    let (cluster, folder) = (TestCluster::start(patient()).await?, tempfile::tempdir()?);
+    let (cluster, folder) = (
+        TestCluster::start(Setup::new(3, Leases::Standard)).await?,
+        tempfile::tempdir()?,
+    );
     let (once, often) = ("cmp dword ptr [0x8000], 20", "test dword ptr [0x8000], 15");
     let source = include_str!("../../../src/counter.s").replace(once, often);
     let image = counter::boot_disk(folder.path(), &source)?;

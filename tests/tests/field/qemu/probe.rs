@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use host_util::testing::wait_until;
 use tests::cluster::{Setup, TestCluster};
 use tests::counter;
 use tests::linux::Terminal;
 
 use super::VM;
-use super::hosts::patient;
 
 /// The firmware discards input, so a greeting is repeated this often.
 const GREET_AGAIN: Duration = Duration::from_millis(500);
@@ -19,15 +19,14 @@ pub(super) async fn start(test: &str, accelerator: &str) -> anyhow::Result<Optio
         return Ok(None);
     }
     let cluster = TestCluster::start(Setup {
-        nodes: 2,
         environment: [("BATON_QEMU_ACCEL".into(), accelerator.into())].into(),
-        ..patient()
+        ..Setup::nodes(2)
     })
     .await?;
     let folder = tempfile::tempdir()?;
     let image = counter::boot_disk(folder.path(), include_str!("probe.s"))?;
     for command in [
-        "cluster set freeze_ms=20000 lost_ms=30000 balance_auto=false",
+        "cluster set balance_auto=false",
         &format!("image import {} --name probe", image.display()),
         "vm create pc --firmware bios --memory 64 --disk vol-a:1MiB:probe --no-start",
         "vm start pc --on n1",
@@ -46,7 +45,7 @@ pub(super) async fn send(cluster: &TestCluster, command: &str) -> anyhow::Result
         tokio::time::timeout(GREET_AGAIN, terminal.wait_for(&greeting)).await??;
         Ok(Some(terminal))
     };
-    let terminal = cluster.wait("the probe's echo", greet).await?;
+    let terminal = wait_until("the probe's echo", greet).await?;
     terminal.type_line(command).await?;
     Ok(terminal)
 }

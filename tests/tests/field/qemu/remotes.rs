@@ -22,13 +22,7 @@ async fn uefi_guest_with_tpm_moves_between_clusters() -> anyhow::Result<()> {
     if !worker_or_skip("uefi_guest_with_tpm_moves_between_clusters") {
         return Ok(());
     }
-    let setup = Setup {
-        nodes: 1,
-        fast: false,
-        relay: false,
-        ..Setup::default()
-    };
-    let pair = Pair::start(setup, "").await?;
+    let pair = Pair::start(Setup::default(), "").await?;
     let outcome = async {
         pair.0[0].import_worker().await?;
         boot(&pair.0[0], "--memory 256 --firmware uefi --tpm").await?;

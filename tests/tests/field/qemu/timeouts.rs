@@ -2,11 +2,11 @@
 
 use anyhow::ensure;
 use proto::admin::VmState;
-use tests::cluster::TestCluster;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::counter;
 use tests::pc::worker_or_skip;
 
-use super::hosts::{patient, wait_counting};
+use super::hosts::wait_counting;
 use super::{VM, boot, cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -14,7 +14,7 @@ async fn guest_that_ignores_acpi_is_powered_off() -> anyhow::Result<()> {
     if !tests::all_or_skip("ignores_acpi") {
         return Ok(());
     }
-    let cluster = TestCluster::start(patient()).await?;
+    let cluster = TestCluster::start(Setup::default()).await?;
     counter::start(&cluster, VM, "n1").await?;
     wait_counting(&cluster, 2).await?;
     let taken = cluster.does("vm snapshot create pc now").await?;
@@ -46,7 +46,7 @@ async fn a_slow_guest_gets_time_to_freeze_and_to_shut_down() -> anyhow::Result<(
     if !worker_or_skip("a_slow_guest") {
         return Ok(());
     }
-    let cluster = cluster(crate::setup()).await?;
+    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
     boot(&cluster, "--firmware bios --memory 256").await?;
     let slow_agent = "printf '#!/bin/sh\\n[ $1 = thaw ] || sleep 20' >/hook; chmod +x /hook; \
         while killall qemu-ga; do sleep 1; done; \

@@ -1,21 +1,20 @@
 //! `cluster validate` passes on a healthy cluster, finds faults, and leaves nothing behind.
 
 use anyhow::{Context, ensure};
+use host_util::testing::wait_until;
 use proto::admin::{MigrationListRequest, MigrationState, MigrationView, OperationUploadRequest};
 use serde_json::Value;
-use tests::cluster::{Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster};
 use tokio::process::Child;
 
-use super::hosts::{install_qemu, patient};
+use super::hosts::install_qemu;
 use crate::operations::json;
 
-async fn start(test: &str, nodes: u8) -> anyhow::Result<Option<TestCluster>> {
+async fn start(test: &str, setup: Setup) -> anyhow::Result<Option<TestCluster>> {
     if !tests::all_or_skip(test) {
         return Ok(None);
     }
-    TestCluster::start(Setup { nodes, ..patient() })
-        .await
-        .map(Some)
+    TestCluster::start(setup).await.map(Some)
 }
 
 fn spawn(cluster: &TestCluster, options: &str) -> anyhow::Result<Child> {
@@ -33,7 +32,7 @@ async fn report_of(child: Child, exit_code: i32) -> anyhow::Result<Value> {
         let name = check["name"].as_str().unwrap_or_default();
         name.starts_with("guest ") && check["state"] == "failed"
     };
-    tests::ensure_data!(
+    ensure!(
         exit_code != 0 || !problems.iter().any(is_guest_failure),
         "{problems:#?}"
     );
@@ -70,7 +69,7 @@ async fn active_migration(cluster: &TestCluster) -> anyhow::Result<MigrationView
             .into_iter()
             .find(|it| it.state() == MigrationState::Active))
     };
-    cluster.wait("the test VM's migration", find).await
+    wait_until("the test VM's migration", find).await
 }
 
 /// Waits until only this many VMs and disk files exist.
@@ -79,13 +78,18 @@ async fn cleaned_up(cluster: &TestCluster, count: usize) -> anyhow::Result<()> {
         let vms = list(&json(cluster, "vm list").await?).count();
         Ok((vms == count && crate::files(cluster)?.len() == count).then_some(()))
     };
-    cluster.wait("the cleanup", is_clean).await
+    wait_until("the cleanup", is_clean).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long qemu"]
 async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
-    let Some(cluster) = start("concurrent_validations_spare_other_vms", 3).await? else {
+    let Some(cluster) = start(
+        "concurrent_validations_spare_other_vms",
+        Setup::new(3, Leases::Standard),
+    )
+    .await?
+    else {
         return Ok(());
     };
     // A boot sector that halts forever.
@@ -146,7 +150,12 @@ async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long qemu"]
 async fn interrupted_validation_is_cleaned_up() -> anyhow::Result<()> {
-    let Some(mut cluster) = start("interrupted_validation_is_cleaned_up", 3).await? else {
+    let Some(mut cluster) = start(
+        "interrupted_validation_is_cleaned_up",
+        Setup::new(3, Leases::Standard),
+    )
+    .await?
+    else {
         return Ok(());
     };
     cluster.arm("n1", "agent.before_send=hold")?;
@@ -167,7 +176,7 @@ async fn interrupted_validation_is_cleaned_up() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn validation_detects_injected_faults() -> anyhow::Result<()> {
-    let Some(cluster) = start("lost_writes", 2).await? else {
+    let Some(cluster) = start("lost_writes", Setup::nodes(2)).await? else {
         return Ok(());
     };
     cluster.arm("n1", "agent.before_send=hold")?;
@@ -201,7 +210,8 @@ async fn validation_detects_injected_faults() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long qemu"]
 async fn validation_reports_what_it_skips() -> anyhow::Result<()> {
-    let Some(mut cluster) = start("a_validation_says", 2).await? else {
+    let Some(mut cluster) = start("a_validation_says", Setup::new(2, Leases::Standard)).await?
+    else {
         return Ok(());
     };
     let server = cluster.local.nodes[0].address.to_string();

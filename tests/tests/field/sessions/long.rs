@@ -3,22 +3,17 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use host_util::testing::wait_until;
 use test_servers::ceph::Ceph;
 use test_servers::samba::{Domain, Samba};
-use tests::cluster::{Setup, TestCluster};
-use tests::ensure_data;
+use tests::cluster::{Leases, Setup, TestCluster};
 use tests::pc::worker_or_skip;
 
 use super::super::remotes::standalone_hosts;
-use super::super::setup;
 use super::{fail_over, keeps_running, password_options, run};
 
 async fn migrate_drain_and_fail_over(url: &str, options: &str) -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup {
-        fast: false,
-        ..setup()
-    })
-    .await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     cluster
         .does(&format!("volume add store {url} {options}"))
         .await?;
@@ -38,11 +33,11 @@ async fn migrate_drain_and_fail_over(url: &str, options: &str) -> anyhow::Result
     works().await?;
     cluster.does("-y drain n2").await?;
     let before = works().await?;
-    ensure_data!(before.boots == 1, "{before:?}");
+    ensure!(before.boots == 1, "{before:?}");
     cluster.does("uncordon n2").await?;
     fail_over(&cluster).await?;
     let after = works().await?;
-    ensure_data!(
+    ensure!(
         after.boots == 2 && after.found >= before.flushed,
         "{after:?}"
     );
@@ -105,7 +100,7 @@ fn standalone_hosts_share_a_volume_with_kerberos() -> anyhow::Result<()> {
                 keeps_running(east).await?;
                 let is_rekeyed =
                     async || Ok((east.vm("db").await?.token > before.token).then_some(()));
-                east.wait("the end of the first ticket", is_rekeyed).await?;
+                wait_until("the end of the first ticket", is_rekeyed).await?;
                 keeps_running(east).await?;
                 for from in [0, 1] {
                     pair.send(from, "db", "").await?;
@@ -130,11 +125,7 @@ fn a_node_without_a_path_to_the_share_is_redirected() -> anyhow::Result<()> {
     let missing = Samba::missing().or_else(|| test_servers::host::missing(&["nft"]));
     run("a_node_without_a_path_is_redirected", missing, async || {
         let (server, folder) = (Samba::start(), tempfile::tempdir()?);
-        let cluster = TestCluster::start(Setup {
-            fast: false,
-            ..setup()
-        })
-        .await?;
+        let cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
         let options = password_options(folder.path(), Samba::PASSWORD)?;
         cluster
             .does(&format!("volume add store {} {options}", server.url()))
@@ -154,7 +145,7 @@ fn a_node_without_a_path_to_the_share_is_redirected() -> anyhow::Result<()> {
                 let volumes = cluster.does("-o json volume list").await?;
                 Ok((volumes.contains("\"through\"") == is_redirected).then_some(()))
             };
-            cluster.wait("the new route", has_changed).await?;
+            wait_until("the new route", has_changed).await?;
             keeps_running(&cluster).await?;
             ensure!(cluster.vm("db").await?.node == "n1");
         }

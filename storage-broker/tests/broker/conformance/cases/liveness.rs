@@ -1,7 +1,6 @@
 //! The cases for probes of the fence, and for the heartbeats of nodes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_model::ids::Token;
 use futures::future::join_all;
@@ -9,7 +8,7 @@ use proto::broker as wire;
 use storage_disk::disk::{Disk, DiskState, ProbeError};
 use tonic::{Code, Status};
 
-use super::{BLOCKS, Fixture, OLD_DATA, OLD_UID, Suite, blocks, fill, open, read};
+use super::{BLOCKS, Fixture, OLD_DATA, OLD_UID, Suite, blocks, fill, open, read, until};
 use crate::common::{self, CLUSTER};
 
 /// The slot of the old host's heartbeat.
@@ -97,18 +96,18 @@ impl<F: Fixture> Suite<F> {
         if let Some(directory) = self.fixture.directory() {
             let file = directory.join(".baton-heartbeats").join(CLUSTER);
             std::fs::remove_dir_all(file.parent().unwrap()).unwrap();
-            eventually(async || self.exchanges_heartbeat(4).await && file.exists()).await;
+            until(async || self.exchanges_heartbeat(4).await && file.exists()).await;
         }
     }
 
     /// Checks that probes and heartbeats work after whatever a case has done to the storage.
     pub(super) async fn check_liveness(&self, old: &Arc<dyn Disk>, new: &Arc<dyn Disk>) {
         if self.has_probes() {
-            eventually(async || new.probe_fence().await == Ok(Token(self.token))).await;
+            until(async || new.probe_fence().await == Ok(Token(self.token))).await;
             assert!(old.probe_fence().await.is_err());
         }
         if self.has_heartbeats() {
-            eventually(async || self.exchanges_heartbeat(self.token as u8).await).await;
+            until(async || self.exchanges_heartbeat(self.token as u8).await).await;
         }
     }
 
@@ -145,11 +144,4 @@ fn slot(url: &str, cluster: &str, number: u32) -> Option<wire::HeartbeatSlot> {
         cluster_id: cluster.into(),
         number,
     })
-}
-
-/// Polls at a rate that leaves a restarting server some CPU time.
-async fn eventually(condition: impl AsyncFn() -> bool) {
-    while !condition().await {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
