@@ -19,8 +19,10 @@ mod vms;
 mod workflows;
 
 use self::table::Leveled;
+pub use crate::feature_levels::BLANK_TEST_DISKS;
 use crate::feature_levels::HARDWARE_REVISION_5;
 pub use crate::feature_levels::TEMPLATES;
+pub use crate::feature_levels::UUID_LOOKUP;
 pub use crate::feature_levels::{
     ASKS_FOR_DISKS, AUDIT_DETAILS, CPU_FEATURES, DAILY_VERBS, DEVICE_OPTIONS, DEVICES, DISCARDS,
     DISK_BOOTS, EXCLUSIVE_EXPORTS, EXPORTS, FENCING, FIRST, FREE_PAGES, GROWTH, GUEST_ANNOUNCES,

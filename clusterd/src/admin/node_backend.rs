@@ -29,6 +29,7 @@ use super::backend::{
 use super::principal::Principal;
 use super::soft_state::{NodeSoftState, SoftState};
 use super::storage::disk_parts;
+use super::views::vm_reference;
 use crate::backup::Backups;
 use crate::certificates::{NodeCertificates, RecoveryKey};
 use crate::check;
@@ -501,10 +502,8 @@ impl Backend for NodeBackend {
                 position: chunk.position,
             }));
         }
-        let mut request = tonic::Request::new(for_owner(vm, typed, |name, data| VmConsoleInput {
-            name,
-            data,
-        }));
+        let message = |name, data| VmConsoleInput { name, data };
+        let mut request = tonic::Request::new(for_owner(&self.node.state(), vm, typed, message));
         principal.forward_credentials(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = owner.vm_console(request).await.map_err(failed)?;
@@ -527,10 +526,8 @@ impl Backend for NodeBackend {
             let output = output.map_err(failed)?;
             return Ok(pass_on(output, |sent| VmDisksOutput { data: sent.data }));
         }
-        let mut request = tonic::Request::new(for_owner(vm, asks, |name, data| VmDisksInput {
-            name,
-            data,
-        }));
+        let message = |name, data| VmDisksInput { name, data };
+        let mut request = tonic::Request::new(for_owner(&self.node.state(), vm, asks, message));
         principal.forward_credentials(request.metadata_mut());
         let mut owner = AdminClient::new(self.channel_to_owner(vm)?);
         let output = match what {
@@ -552,14 +549,15 @@ impl NodeBackend {
 
 /// Builds the stream to forward to a VM's owner. The first message names the VM.
 fn for_owner<T>(
+    state: &ClusterState,
     vm: VmId,
     data: mpsc::Receiver<Vec<u8>>,
     message: fn(String, Vec<u8>) -> T,
-) -> impl futures::Stream<Item = T> + Send + 'static
+) -> impl futures::Stream<Item = T> + Send + use<T>
 where
     T: Send + 'static,
 {
-    let first = tokio_stream::once(message(vm.to_string(), Vec::new()));
+    let first = tokio_stream::once(message(vm_reference(state, vm), Vec::new()));
     first.chain(ReceiverStream::new(data).map(move |data| message(String::new(), data)))
 }
 

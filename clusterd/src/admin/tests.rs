@@ -602,6 +602,42 @@ fn a_vm_named_after_a_uuid_does_not_get_its_requests() {
 }
 
 #[test]
+fn a_forwarded_request_never_names_a_namesake() {
+    use super::views::{vm_named, vm_reference};
+
+    let mut state = cluster();
+    state.level = 3;
+    let vm = state.vm_named(&name("web-1")).unwrap().clone();
+    // Nodes of level 3 resolve no UUIDs.
+    assert_eq!(vm_reference(&state, vm.id), vm.id.to_string());
+    let deleted = cluster_model::VmId(9_999);
+    for id in [vm.id, deleted] {
+        let envelope = Envelope {
+            request: RequestId(id.to_string()),
+            actor: "test".into(),
+            at_ms: 100,
+            asked: None,
+            command: Command::CreateVm {
+                name: name(&id.to_string()),
+                spec: VmSpec {
+                    uuid: None,
+                    ..vm.spec.clone()
+                },
+                disks: Vec::new(),
+                desired: Desired::Stopped,
+            },
+        };
+        let reply = state.apply(LogIndex(state.applied.0 + 1), &envelope);
+        reply.into_result().expect("created");
+    }
+    for level in [3, 4] {
+        state.level = level;
+        let resolved = |id| vm_named(&state, &vm_reference(&state, id)).map(|it| it.id);
+        assert_eq!((resolved(vm.id), resolved(deleted)), (Some(vm.id), None));
+    }
+}
+
+#[test]
 fn only_an_admin_without_tags_names_host_files() {
     let state = cluster();
     let mut spec = state.vm_named(&name("web-1")).unwrap().spec.clone();

@@ -13,8 +13,9 @@ pub(super) use vms::single_vm;
 pub use vms::{leases, ownership_cause, snapshots, vm};
 pub use volumes::{volume, volume_file};
 
+use cluster_model::replicated::level::UUID_LOOKUP;
 use cluster_model::{
-    ClusterState, Event, Migration, MigrationId, Name, Object, Severity, Vm, VmId, worded,
+    ClusterState, Event, Migration, MigrationId, Name, Object, Severity, Vm, VmId, VmUuid, worded,
 };
 use proto::admin::EventView;
 use tonic::Status;
@@ -119,6 +120,19 @@ pub fn vm_named<'s>(state: &'s ClusterState, text: &str) -> Option<&'s Vm> {
             .vms
             .get(&VmId(text.strip_prefix("vm-")?.parse().ok()?))
     })
+}
+
+/// Returns a text that [`vm_named`] resolves to this VM on every node, whatever other VMs are called.
+///
+/// `vm-12` is also a valid name, which takes precedence. It is used only while a node may not resolve UUIDs, and no VM
+/// has that name. A VM that no longer exists gets a UUID too, so that its requests do not reach a namesake.
+pub(in crate::admin) fn vm_reference(state: &ClusterState, vm: VmId) -> String {
+    let number = vm.to_string();
+    if state.level < UUID_LOOKUP && vm_with_name_or_uuid(state, &number).is_none() {
+        return number;
+    }
+    let uuid = state.vms.get(&vm).map_or(VmUuid::derived(vm), Vm::uuid);
+    uuid.to_string()
 }
 
 /// Like [`vm_named`], for a request that creates a missing VM, which may be named `vm-12`.

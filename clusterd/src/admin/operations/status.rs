@@ -15,6 +15,7 @@ use super::{OperationsService, denied};
 use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
 use crate::admin::service::{Answers, parse_change};
+use crate::admin::views::vm_reference;
 
 const DRAIN_PREFIX: &str = "drain-";
 
@@ -113,7 +114,7 @@ fn transfer(state: &ClusterState, operation: &Operation) -> ClientTransfer {
             .task
             .vm()
             .or(operation.test_vm)
-            .map(|vm| vm.to_string())
+            .map(|vm| vm_reference(state, vm))
             .unwrap_or_default(),
         snapshot: snapshot.map(|it| it.name.to_string()).unwrap_or_default(),
         tracker: operation

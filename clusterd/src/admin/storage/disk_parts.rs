@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 use crate::admin::backend::{BackendError, DiskParts, Wanted};
 use crate::admin::error::status;
 use crate::admin::principal::Principal;
+use crate::admin::views::vm_reference;
 use crate::member::NodeHandle;
 use crate::operations::{Fault, Source, snapshot_reader};
 
@@ -40,7 +41,7 @@ pub(in crate::admin) async fn disk_parts(
     let channel = node.node_channel(reader);
     let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
     let mut handed = tonic::Request::new(VmBackupRequest {
-        name: wanted.vm.to_string(),
+        name: vm_reference(&state, wanted.vm),
         ..request
     });
     principal.forward_credentials(handed.metadata_mut());

@@ -1,0 +1,67 @@
+//! Requests reach the VM that they name, although other VMs are named after its ID.
+
+use anyhow::{Context, ensure};
+use futures::stream::{self, StreamExt};
+use host_util::testing::wait_until;
+use proto::admin::VmConsoleInput;
+use tests::cluster::{Setup, TestCluster};
+
+use super::operations::{json, text};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_requests_ignore_a_vm_named_after_the_id() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
+    // The commands go to n1, which has neither the VM nor its volume, and so forwards them.
+    let (volume, backups) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let url = format!("dir:{}", volume.path().display());
+    cluster
+        .does(&format!("volume add own {url} --nodes n2"))
+        .await?;
+    cluster
+        .does("vm create db --memory 64 --disk own:8MiB")
+        .await?;
+    cluster.wait_progress("db").await?;
+    let db = cluster.vm("db").await?;
+    // A stopped VM without snapshots refuses each of the requests below.
+    let decoy = format!("vm create vm-{} --memory 64 --no-start", db.id);
+    cluster.does(&decoy).await?;
+
+    let first = VmConsoleInput {
+        name: "db".into(),
+        data: Vec::new(),
+    };
+    let input = stream::iter([first]).chain(stream::pending());
+    let mut n1 = cluster.api_of("n1").await?;
+    n1.api.vm_console(input).await.context("the console")?;
+
+    cluster.stop("db").await?;
+    let expected = std::fs::read(volume.path().join(&db.disks[0].path))?;
+    let to = backups.path().display();
+    let backup = json(&cluster, &format!("vm backup db --to {to}")).await?;
+    let manifest = format!("{to}/{}.json", text(&backup, "name"));
+    let restore = format!("vm restore {manifest} --name copy --volume vol-a --no-start");
+    cluster.does(&restore).await?;
+    let copy = cluster.vm("copy").await?;
+    ensure!(std::fs::read(cluster.local.nfs_root().join(&copy.disks[0].path))? == expected);
+
+    let socket = backups.path().join("db.nbd");
+    let mut export = cluster.ctl_open(&[
+        "vm",
+        "export",
+        "db",
+        "--socket",
+        socket.to_str().context("a path")?,
+        "--run",
+        "cat",
+    ])?;
+    let exported = wait_until("the export", async || {
+        let is_served = cluster.vm("db").await?.state() == proto::admin::VmState::Exported;
+        Ok(is_served.then_some(()))
+    });
+    exported.await?;
+    let disk = nbd::NbdDisk::connect(tokio::net::UnixStream::connect(&socket).await?, "0").await?;
+    ensure!(disk.read(0, 4096).await? == expected[..4096]);
+    drop(export.stdin.take());
+    ensure!(export.wait().await?.success());
+    Ok(())
+}
