@@ -69,6 +69,13 @@ pub(super) async fn create(
         encryption: None,
         checksum: None,
     };
+    // A verification may have found damage in the base meanwhile. The next attempt then makes a full backup.
+    if plan.since.is_some()
+        && let Some(problem) = repository.files().await?.problem(&manifest)
+    {
+        let error = format!("the previous backup cannot be extended: {problem}");
+        return Err(Fault::Transient(error));
+    }
     let mut summary = repository.append(manifest).await?.summary();
     if let Some((schedule, retention)) = &operation.schedule {
         // The backup is good even if older ones cannot be removed.

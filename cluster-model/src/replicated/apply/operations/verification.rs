@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{refuse, unknown};
+use crate::feature_levels::PROMPT_REPLACEMENTS;
 use crate::ids::{Name, VmId};
 use crate::replicated::apply::Entry;
 use crate::replicated::rejection::Rejection;
@@ -88,11 +89,14 @@ impl ClusterState {
                     Ending::Succeeded(_) if may_be_repaired => it.due_at_ms = 0,
                     Ending::Failed(failure) if is_own => {
                         it.error = Some(failure.message.clone());
-                        let wait_ms = match failure.code.as_str() {
-                            "E-DAMAGED" => RECHECK_MS,
-                            _ => RETRY_MS,
-                        };
+                        let is_damaged = failure.code == "E-DAMAGED";
+                        let wait_ms = if is_damaged { RECHECK_MS } else { RETRY_MS };
                         it.due_at_ms = it.due_at_ms.min(at_ms.saturating_add(wait_ms));
+                        // If the damage costs a backup that has just been made, its replacement does not wait for the
+                        // retry interval. That cannot loop, because it happens once per verification.
+                        if is_damaged && self.level >= PROMPT_REPLACEMENTS {
+                            run.started_at_ms = 0;
+                        }
                     }
                     _ => {}
                 }

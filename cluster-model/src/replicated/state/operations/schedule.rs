@@ -57,7 +57,7 @@ pub struct Schedule {
 /// The latest results of a schedule for one VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleRun {
-    /// The start of the last attempt.
+    /// The start of the last attempt; 0 if a verification has found damage since.
     pub started_at_ms: u64,
     /// The start of the last successful backup; 0 if there is none.
     pub succeeded_at_ms: u64,

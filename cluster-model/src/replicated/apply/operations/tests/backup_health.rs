@@ -255,6 +255,28 @@ fn damage_raises_an_alert_until_the_backup_is_deleted() {
 }
 
 #[test]
+fn a_new_backup_on_a_damaged_base_is_replaced_at_once() {
+    for (level, is_prompt) in [(4, false), (5, true)] {
+        let mut scene = scheduled();
+        scene.world.state.level = level;
+        let verification = verify_daily(&mut scene);
+        scene.report(verification, failure("E-DAMAGED"));
+        let lose = |scene: &mut Scene| {
+            let loss = expected(scene).loss(&[]).unwrap();
+            scene.world.done(command(loss));
+            after(scene, 1_000)
+        };
+        let replacement = lose(&mut scene);
+        assert_eq!(replacement.is_some(), is_prompt, "level {level}");
+
+        // Storage that loses every backup is not written continuously.
+        let replacement = replacement.or_else(|| after(&mut scene, 900_000));
+        scene.complete(replacement.unwrap());
+        assert_eq!(lose(&mut scene), None);
+    }
+}
+
+#[test]
 fn an_unreadable_volume_is_verified_again_soon() {
     let mut scene = scheduled();
     let id = verify_daily(&mut scene);
