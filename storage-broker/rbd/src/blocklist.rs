@@ -99,8 +99,8 @@ fn command(operation: &str, address: &str) -> serde_json::Value {
 fn denied(connection: &Connection, action: &str) -> StoreError {
     let settings = connection.settings();
     StoreError::Unavailable(format!(
-        "{} may not {action}: run {}",
+        "{} may not {action}: {}",
         settings.user,
-        settings.caps_command()
+        settings.key_advice()
     ))
 }

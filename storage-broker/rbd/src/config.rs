@@ -91,16 +91,26 @@ impl Settings {
         }
     }
 
-    /// The command that gives the client exactly the capabilities that it needs.
-    pub(crate) fn caps_command(&self) -> String {
+    /// Explains how to get a key with exactly the capabilities that the volume needs.
+    ///
+    /// The advice is always a new client. `ceph auth caps` would replace all capabilities of the current one, which may be
+    /// the administrator or serve other pools. `get-or-create` never changes a client that exists.
+    pub(crate) fn key_advice(&self) -> String {
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+        let mut name = format!("baton-{}", self.place().replace(|it| !is_plain(it), "-"));
+        if self.user == format!("client.{name}") {
+            name += "-2";
+        }
         let namespace = match self.namespace.as_str() {
             "" => String::new(),
             namespace => format!(" namespace={namespace}"),
         };
         let monitor = r#"profile rbd, allow command "osd blocklist" with blocklistop=rm"#;
         format!(
-            "`ceph auth caps {} mon '{monitor}' osd 'profile rbd pool={}{namespace}'`",
-            self.user, self.pool
+            "create a client for this volume with `ceph auth get-or-create client.{name} mon '{monitor}' \
+             osd 'profile rbd pool={}{namespace}' -o {name}.keyring`, and pass `--keyring {name}.keyring` to \
+             `clusterctl volume set` or `volume add`",
+            self.pool
         )
     }
 }
@@ -166,6 +176,26 @@ mod tests {
     use super::*;
 
     const KEY: &str = "AQAAAAAAAAAAABAAAAAAAAAAAAAAAAAAAAAAAA==";
+
+    #[test]
+    fn the_advised_client_is_never_the_current_one() {
+        for (user, namespace, advised) in [
+            ("admin", "", "client.baton-vms "),
+            ("baton-vms", "", "client.baton-vms-2 "),
+            ("baton-vms", "shop", "client.baton-vms-shop "),
+        ] {
+            let settings = Settings::new(RbdConfig {
+                pool: "vms".into(),
+                namespace: namespace.into(),
+                monitors: Vec::new(),
+                user: user.into(),
+                key: KEY.into(),
+                host_id: "a".into(),
+            });
+            let advice = settings.unwrap().key_advice();
+            assert!(advice.contains(advised), "{advice}");
+        }
+    }
 
     #[test]
     fn keys_are_read_from_keyrings_and_bare_text() {

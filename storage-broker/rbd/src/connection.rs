@@ -206,12 +206,12 @@ impl Connection {
                 "the Ceph pool {pool} is full: delete data or add OSDs; see `ceph df`"
             )),
             (libc::EPERM | libc::EACCES, Access::Write) => StoreError::ReadOnly(format!(
-                "{user} may not write to the Ceph pool {place}: run {}",
-                settings.caps_command()
+                "{user} may not write to the Ceph pool {place}: {}",
+                settings.key_advice()
             )),
             (libc::EPERM | libc::EACCES, Access::Read) => StoreError::Invalid(format!(
-                "{user} has no access to the Ceph pool {place}: run {}",
-                settings.caps_command()
+                "{user} has no access to the Ceph pool {place}: {}",
+                settings.key_advice()
             )),
             (
                 libc::EINVAL | libc::EFBIG | libc::ENAMETOOLONG | libc::ENOSYS | libc::EOPNOTSUPP,

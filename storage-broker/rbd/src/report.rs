@@ -72,7 +72,7 @@ pub(crate) async fn space(connection: &Connection) -> Result<Space> {
 
 pub(crate) async fn describe(connection: &Connection) -> Result<Vec<String>> {
     let settings = connection.settings();
-    let (user, place, remedy) = (&settings.user, settings.place(), settings.caps_command());
+    let (user, place, remedy) = (&settings.user, settings.place(), settings.key_advice());
     let mut lines = vec![format!(
         "Ceph pool {place} as {user}; monitors: {}",
         monitor_list(settings)
@@ -85,16 +85,16 @@ pub(crate) async fn describe(connection: &Connection) -> Result<Vec<String>> {
     }
     if !blocklist::is_permitted(connection, "add").await? {
         lines.push(format!(
-            "WARNING: {user} cannot blocklist clients, so no VM can fail over: run {remedy}"
+            "WARNING: {user} cannot blocklist clients, so no VM can fail over: {remedy}"
         ));
     } else if !blocklist::is_permitted(connection, "rm").await? {
         lines.push(format!(
-            "WARNING: {user} cannot remove blocklist entries, so each failover leaves one for ten years: run {remedy}"
+            "WARNING: {user} cannot remove blocklist entries, so each failover leaves one for ten years: {remedy}"
         ));
     }
     if let Some(excess) = excess_access(connection).await? {
         lines.push(format!(
-            "WARNING: {user} is not limited to {place}, and can also read {excess}: run {remedy}"
+            "WARNING: {user} is not limited to {place}, and can also read {excess}: {remedy}"
         ));
     }
     Ok(lines)

@@ -80,7 +80,9 @@ pub async fn bad_settings_name_their_cause(rig: &mut Rig) {
         "pool absent does not exist"
     );
     // A host's own configuration would name real monitors.
-    if !std::path::Path::new("/etc/ceph/ceph.conf").exists() {
+    if std::path::Path::new("/etc/ceph/ceph.conf").exists() {
+        host_util::skip!("a pool without monitors", "/etc/ceph/ceph.conf exists");
+    } else {
         let nowhere = RbdConfig {
             monitors: Vec::new(),
             ..good.clone()
@@ -117,7 +119,7 @@ pub async fn weak_and_broad_keys_are_reported(rig: &mut Rig) {
     assert_fails!(
         reader.open("guarded", true).await,
         ReadOnly(_),
-        "ceph auth caps client.reader"
+        "ceph auth get-or-create client.baton-vms "
     );
     assert_fails!(reader.create(NewFile::Private).await, ReadOnly(_));
 
