@@ -30,8 +30,8 @@ def etag(admin: Rest, path: str) -> dict[str, str]:
     [
         ("/v1/networks/lan", {"bridge": "br0"}),
         ("/v1/rules/apart", {"kind": "anti-affinity", "tags": ["web"]}),
-        ("/v1/schedules/daily", {"tags": ["web"], "volume": VOLUME, "every_s": 86400, "retention": {"last": 1}}),
-        ("/v1/snapshot-schedules/hourly", {"tags": ["web"], "every_s": 3600, "retention": {"last": 1}}),
+        ("/v1/schedules/daily", {"tags": ["none"], "volume": VOLUME, "every_s": 86400, "retention": {"last": 1}}),
+        ("/v1/snapshot-schedules/hourly", {"tags": ["none"], "every_s": 3600, "retention": {"last": 1}}),
         ("/v1/vms/once", {"spec": small_spec()}),
     ],
 )

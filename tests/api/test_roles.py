@@ -1,5 +1,6 @@
 """Every route of the OpenAPI document is checked against every role, and against tokens that are limited to tags."""
 
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 
@@ -134,7 +135,8 @@ def test_a_token_with_tags_neither_sees_nor_changes_another_vm(
     foreign = create_vm_with_history(admin, FOREIGN_VM, "finance")
     admin.call("PUT", "/v1/rules/keep", {"kind": "preferred-owners", "vms": [FOREIGN_VM], "nodes": ["n1", "n2"]})
     schedule = {"vms": [FOREIGN_VM], "volume": VOLUME, "every_s": 366 * 86400, "retention": {"last": 1}}
-    admin.call("PUT", "/v1/schedules/yearly", schedule)
+    # Its time of day is twelve hours away, so that no backup starts.
+    admin.call("PUT", "/v1/schedules/yearly", {**schedule, "offset_s": (int(time.time()) + 43200) % 86400})
     # A drain that cannot finish names the VM in its status.
     node = admin.get(f"/v1/vms/{FOREIGN_VM}")["node"]
     admin.call("PUT", "/v1/rules/pin", {"kind": "possible-owners", "vms": [FOREIGN_VM], "nodes": [node]})

@@ -3,6 +3,7 @@
 import { readFile } from "node:fs/promises";
 
 import { button, expect, field, openDialog, rowOf, submit, submitOperation, test } from "./support/test.ts";
+import { distantTime } from "./support/times.ts";
 
 test("an encrypted backup is restored in place, and the previous disks return", async ({ admin: page, cluster }) => {
   const disk = async () => (await cluster.json<{ disks: { path: string }[] }>("vm", "show", "kept")).disks[0]?.path;
@@ -30,7 +31,8 @@ test("an encrypted backup is restored in place, and the previous disks return", 
   await submit(page, "Remove");
 
   await test.step("the VM's tab shows its schedules and a running backup, if it may list them", async () => {
-    await cluster.ctl(..."backup schedule set rare --vm kept --to-volume vol-a --every 366d --keep-last 1".split(" "));
+    const schedule = `backup schedule set rare --vm kept --to-volume vol-a --at ${distantTime()} --keep-last 1`;
+    await cluster.ctl(...schedule.split(" "));
     const listed = await cluster.json<{ id: string; backup: string }[]>("operation", "list");
     const ended = listed.find((it) => it.backup === backup.name);
     const running = { ...ended, id: "op-999", state: "running", done_bytes: 1024, total_bytes: 4096 };

@@ -4,6 +4,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 
 import { button, expect, field, fill, openDialog, rowOf, submit, submitOperation, test } from "./support/test.ts";
+import { distantTime } from "./support/times.ts";
 
 test("a VM becomes a template", async ({ admin: page, cluster }) => {
   await cluster.ctl("vm", "create", "base", "--no-start", "--firmware", "bios", "--disk", "vol-a:1MiB", "--tag", "old");
@@ -18,7 +19,8 @@ test("a VM becomes a template", async ({ admin: page, cluster }) => {
 
   await openDialog(page, "Actions for clean", "Make image");
   await submitOperation(page, "Make image");
-  await fill(await openDialog(page, "Add snapshot schedule"), { Name: "yearly", Interval: "366d" });
+  const schedule = { Name: "yearly", Interval: "366d", "Time (UTC)": distantTime() };
+  await fill(await openDialog(page, "Add snapshot schedule"), schedule);
   await submit(page, "Save");
   await expect(rowOf(page, "Snapshot schedules", "yearly")).toContainText("7 daily");
   await openDialog(page, "Remove");

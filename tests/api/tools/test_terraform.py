@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -22,6 +23,8 @@ from harness.rest import Json, Rest
 from harness.waiting import wait_for
 
 MIB = 1 << 20
+# Schedules use a time of day that is hours away, so that none runs during a test.
+DISTANT_OFFSET = f"{(time.gmtime().tm_hour + 12) % 24 or 1}h"
 MANUAL = (REPOSITORY / "docs/how-to/terraform.md").read_text()
 EXAMPLE, GROWTH = re.findall(r"```hcl\n(.*?)```", MANUAL, re.DOTALL)
 HEADER = EXAMPLE[: EXAMPLE.index("resource")]
@@ -116,6 +119,7 @@ def test_the_provider_is_static() -> None:
 
 def test_the_manuals_ten_clones_start_and_one_grows_while_it_runs(tofu: Tofu, admin: Rest) -> None:
     def small(example: str) -> str:
+        example = example.replace('offset     = "2h"', f'offset = "{DISTANT_OFFSET}"')
         example = example.removeprefix(HEADER).replace("baton_network.lan.name", '"nat"')
         example = example.replace('"1GiB"', '"128MiB"').replace('"2GiB"', '"256MiB"').replace('"8GiB"', '"512MiB"')
         return example.replace("  count ", SMALL_GUEST + "  count ")
@@ -170,6 +174,7 @@ def test_drift_is_detected_and_reverted(tofu: Tofu, admin: Rest) -> None:
           vms = [baton_vm.db.id]
           volume = "{VOLUME}"
           every = "24h"
+          offset = "{DISTANT_OFFSET}"
           keep_last = 3
           verify_every = "1w"
         }}
@@ -177,6 +182,7 @@ def test_drift_is_detected_and_reverted(tofu: Tofu, admin: Rest) -> None:
           name = "daily"
           tags = ["db"]
           every = "1d"
+          offset = "{DISTANT_OFFSET}"
           keep_last = 2
         }}"""
     tofu.apply(vm(disk(0)) + others)
@@ -184,7 +190,7 @@ def test_drift_is_detected_and_reverted(tofu: Tofu, admin: Rest) -> None:
     admin.call("PATCH", "/v1/vms/db", {"vm": {"vcpus": 2, "downtime_max_ms": 77}, "rename": "other"})
     admin.call("PUT", "/v1/networks/lan", {"bridge": "br0", "vlan": 7})
     admin.call("DELETE", "/v1/rules/home")
-    admin.call("PUT", "/v1/schedules/daily", {**schedule, "vms": ["other"], "every_s": 3600})
+    admin.call("PUT", "/v1/schedules/daily", {**schedule, "vms": ["other"], "every_s": 2 * 86400})
     assert tofu.plan() == {
         "baton_vm.db": "update",
         "baton_network.lan": "update",
