@@ -1,7 +1,6 @@
 //! Checks rules of the architecture by scanning the source code.
 
 mod callers;
-mod calls;
 mod purity;
 mod replay;
 mod safeguards;

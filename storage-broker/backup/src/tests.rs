@@ -99,15 +99,23 @@ async fn restore(repository: &Repository, backup: &Manifest) -> Result<Vec<u8>, 
     Ok(disk)
 }
 
-/// Passes without checking where qemu-img is not installed; CI has it.
-fn assert_qemu_accepts(file: &Path) {
-    if let Ok(check) = Command::new("qemu-img").arg("check").arg(file).output() {
-        assert!(check.status.success(), "{check:?}");
+fn qemu_img_or_skip(test: &str) -> bool {
+    let is_installed = Command::new("qemu-img").arg("--version").output().is_ok();
+    if !is_installed {
+        host_util::skip!(test, "qemu-img is not installed");
     }
+    is_installed
+}
+
+fn assert_qemu_accepts(file: &Path) {
+    let check = Command::new("qemu-img").arg("check").arg(file).output();
+    let check = check.unwrap();
+    assert!(check.status.success(), "{check:?}");
 }
 
 #[tokio::test]
 async fn long_series_restores_and_is_valid_qcow2() {
+    let has_qemu_img = qemu_img_or_skip("long_series_restores_and_is_valid_qcow2");
     let directory = tempfile::tempdir().unwrap();
     let repository = repository(directory.path());
     let mut disk = vec![0_u8; 40 * BLOCK + 512];
@@ -149,7 +157,9 @@ async fn long_series_restores_and_is_valid_qcow2() {
         assert!(restore(&repository, backup).await.unwrap() == *expected);
         let file = directory.path().join(&backup.disks[0].layer.file);
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        assert_qemu_accepts(&file);
+        if has_qemu_img {
+            assert_qemu_accepts(&file);
+        }
         let mut found = vec![0; expected.len()];
         let image = disk_image::DiskImage::open(&file).unwrap();
         image.read(&mut found, 0).unwrap();
@@ -167,7 +177,9 @@ async fn sparse_disk_costs_only_its_data() {
     ];
     let backup = back_up(&repository, (0, 4 << 40), None, extents).await;
     assert!(backup.file_bytes() < 1 << 20);
-    assert_qemu_accepts(&directory.path().join(&backup.disks[0].layer.file));
+    if qemu_img_or_skip("sparse_disk_costs_only_its_data") {
+        assert_qemu_accepts(&directory.path().join(&backup.disks[0].layer.file));
+    }
     let expected = [
         extent((512 << 20) - BLOCK_BYTES, BLOCK, 1),
         extent(512 << 20, BLOCK, 1),

@@ -7,11 +7,13 @@ use cluster_model::Call;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
+const PACKAGE: &str = "baton.admin.v1";
+
 static METHODS: LazyLock<BTreeMap<Call, MethodDescriptor>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(proto::DESCRIPTORS).expect("the build checks the contract");
     let mut methods = BTreeMap::new();
     for service in pool.services() {
-        if service.package_name() == "baton.admin.v1" {
+        if service.package_name() == PACKAGE {
             let calls = service.methods();
             methods.extend(calls.filter_map(|it| Some((Call::parse(it.name())?, it))));
         }
@@ -73,6 +75,19 @@ pub(super) fn visit_texts(message: &MessageDescriptor, bytes: &[u8], visit: &mut
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_admin_method_has_a_role() {
+        let pool = DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
+        let services = pool.services().filter(|it| it.package_name() == PACKAGE);
+        let mut roleless = Vec::new();
+        for service in services {
+            let methods = service.methods().map(|it| it.name().to_owned());
+            roleless.extend(methods.filter(|name| Call::parse(name).is_none()));
+        }
+        // These start a session, so their caller has no role yet.
+        assert_eq!(roleless, ["SignInMethods", "SignIn"]);
+    }
 
     #[test]
     fn every_call_has_a_method() {

@@ -97,10 +97,10 @@ mod tests {
 
     #[test]
     fn the_salt_of_a_password_does_not_distinguish_requests() {
-        let request = |user: &str| {
+        let request = |user: &str, salt: &str| {
             let options = proto::admin::CloudInitOptions {
                 user: user.into(),
-                password: Some(format!("$6${:x}$digest", rand::random::<u64>())),
+                password: Some(format!("$6${salt}$digest")),
                 ..Default::default()
             };
             let mut cloud_init = proto::admin::CloudInit {
@@ -120,7 +120,7 @@ mod tests {
                 ..Default::default()
             })
         };
-        assert_eq!(request("ann"), request("ann"));
-        assert_ne!(request("ann"), request("bob"));
+        assert_eq!(request("ann", "1a2b"), request("ann", "3c4d"));
+        assert_ne!(request("ann", "1a2b"), request("bob", "1a2b"));
     }
 }

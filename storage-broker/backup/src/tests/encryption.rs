@@ -50,8 +50,8 @@ async fn only_the_key_opens_a_chain() {
 
 #[tokio::test]
 async fn qemu_img_opens_full_and_incremental_backups() {
-    if Command::new("qemu-img").arg("--version").output().is_err() {
-        return eprintln!("skipped: qemu-img is not installed");
+    if !qemu_img_or_skip("qemu_img_opens_full_and_incremental_backups") {
+        return;
     }
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
