@@ -165,11 +165,15 @@ impl Migration {
                 stage: status.borrow().stage,
                 over: over.is_cancelled(),
             },
-            Side::Receiving { status, .. } => Stage::Receiving {
-                stage: status.borrow().stage,
-                ran: self.running_ns != 0,
-                rest: status.borrow().rest,
-            },
+            Side::Receiving { status, .. } => {
+                // Borrow only once. A second borrow would wait for any pending update, which waits for the first.
+                let status = status.borrow();
+                Stage::Receiving {
+                    stage: status.stage,
+                    ran: self.running_ns != 0,
+                    rest: status.rest,
+                }
+            }
         }
     }
 }

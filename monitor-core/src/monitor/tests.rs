@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
 use cluster_model::replicated::state::{OnEnd, OneShotPowerAction, Wish};
+use host_util::testing::PATIENCE;
 use proto::machine_file::MachineWishes;
 
 use crate::gate::GateRefused;
@@ -37,19 +38,15 @@ pub(super) fn deadline(monitor: &Monitor, deadline_ns: u64, session: u64) -> New
     }
 }
 
-/// Starts a guest whose lease ends at `deadline_ns`.
-pub(super) async fn running_until(deadline_ns: u64) -> (Arc<Monitor>, Arc<FakeMachine>) {
+pub(super) async fn running() -> (Arc<Monitor>, Arc<FakeMachine>) {
     let (monitor, machine) = testing::monitor(config(None));
-    let permit = Offered {
-        deadline_ns,
-        ..permit(&monitor, TOKEN.0)
-    };
-    monitor.run(&permit).await.unwrap();
+    monitor.run(&permit(&monitor, TOKEN.0)).await.unwrap();
     (monitor, machine)
 }
 
-pub(super) async fn running() -> (Arc<Monitor>, Arc<FakeMachine>) {
-    running_until(clock::boottime_ns() + LEASE_NS).await
+/// Moves the lease deadline into the past. The gate's thread then closes the gate.
+pub(super) fn expire(monitor: &Monitor) {
+    monitor.shorten(deadline(monitor, 1, 1)).unwrap();
 }
 
 pub(super) async fn until(monitor: &Monitor, phase: Phase) {
@@ -59,7 +56,7 @@ pub(super) async fn until(monitor: &Monitor, phase: Phase) {
             changes.changed().await.unwrap();
         }
     };
-    let there = tokio::time::timeout(Duration::from_secs(60), there).await;
+    let there = tokio::time::timeout(PATIENCE, there).await;
     assert!(there.is_ok(), "{}, not {phase}", monitor.lock().phase);
 }
 
@@ -115,7 +112,8 @@ async fn only_a_valid_permit_starts_the_guest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_lease_freezes_until_a_permit() {
-    let (monitor, machine) = running_until(clock::boottime_ns() + 100_000_000).await;
+    let (monitor, machine) = running().await;
+    expire(&monitor);
     until(&monitor, Phase::Frozen).await;
     assert!(!runs(&machine));
     let later = deadline(&monitor, clock::boottime_ns() + LEASE_NS, 1);
@@ -188,7 +186,7 @@ pub(super) async fn rebooted(monitor: &Monitor, times: u32) {
             changes.changed().await.unwrap();
         }
     };
-    let there = tokio::time::timeout(Duration::from_secs(60), there).await;
+    let there = tokio::time::timeout(PATIENCE, there).await;
     assert!(there.is_ok(), "{} reboots", monitor.lock().reboots);
 }
 
@@ -284,8 +282,9 @@ async fn an_unapplied_change_is_reported_until_it_applies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pause_and_freeze_are_independent() {
-    let (monitor, machine) = running_until(clock::boottime_ns() + 1_000_000_000).await;
+    let (monitor, machine) = running().await;
     tell(&monitor, wish(Wish::Pause, 1)).await.expect("heard");
+    expire(&monitor);
     until(&monitor, Phase::Frozen).await;
     assert!(tell(&monitor, wish(Wish::Resume, 2)).await.is_err());
     monitor

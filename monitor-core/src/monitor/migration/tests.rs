@@ -1,12 +1,15 @@
-//! Tests the source's *quiet* promise against concurrent phase changes, and one complete migration.
+//! Tests the source's *quiet* promise against concurrent phase changes, the destination's status, and one complete
+//! migration.
 
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
 use cluster_model::ids::Token;
-use migration_core::{MachineSource, Ticket};
+use host_util::testing::wait_until_blocking;
+use migration_core::{MachineSource, ReceiveStatus, Ticket};
 use proto::monitor as wire;
 
-use super::super::tests::{LEASE_NS, deadline, permit, rebooted, running, running_until, until};
+use super::super::tests::{LEASE_NS, deadline, expire, permit, rebooted, running, until};
 use super::super::*;
 use super::source::Source;
 use crate::hypervisor::{Disk, MachineEvent};
@@ -83,10 +86,10 @@ async fn stalled_acknowledged_write_prevents_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_expiry_during_drain_prevents_quiet() {
-    let deadline_ns = clock::boottime_ns() + 500_000_000;
-    let (monitor, machine) = running_until(deadline_ns).await;
+    let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
+    expire(&monitor);
     let disks = machine.disks();
     until(&monitor, Phase::Frozen).await;
     assert!(disks.iter().all(|disk| disk.is_held()));
@@ -136,24 +139,16 @@ async fn resume_during_drain_prevents_quiet() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aborted_cutover_uses_the_extended_lease() {
-    let deadline_ns = clock::boottime_ns() + 2_000_000_000;
-    let (monitor, machine) = running_until(deadline_ns).await;
+    let (monitor, machine) = running().await;
     let source = Source::new(monitor.clone(), (), None);
     source.pause().await.unwrap();
-    let extended_ns = clock::boottime_ns() + LEASE_NS;
+    let extended_ns = clock::boottime_ns() + 2 * LEASE_NS;
     let later = deadline(&monitor, extended_ns, 1);
     monitor.extend(Token(5), later).unwrap();
-    assert_eq!(machine.gate().deadline_ns(), extended_ns);
-    // Wait past the permit's original deadline.
-    while clock::boottime_ns() < deadline_ns {
-        tokio::time::sleep(Duration::from_nanos(
-            deadline_ns - clock::boottime_ns().min(deadline_ns),
-        ))
-        .await;
-    }
     monitor.give_up_cutover().await;
     assert_eq!(monitor.lock().phase, Phase::Running);
     assert!(machine.guest.runs.load(Ordering::SeqCst));
+    assert_eq!(machine.gate().deadline_ns(), extended_ns);
     monitor.end().await;
 }
 
@@ -222,4 +217,41 @@ async fn migrated_vm_runs_only_with_a_permit() {
         .unwrap();
     destination.end().await;
     source.end().await;
+}
+
+/// Starts a thread, and returns once it sleeps.
+fn spawn_blocked(work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+    let (send_path, path) = std::sync::mpsc::channel();
+    let thread = std::thread::spawn(move || {
+        let stat = std::fs::canonicalize("/proc/thread-self/stat");
+        send_path.send(stat.unwrap()).unwrap();
+        work();
+    });
+    let stat = path.recv().unwrap();
+    let sleeps = || Ok(std::fs::read_to_string(&stat)?.rfind(") S "));
+    wait_until_blocking("the thread blocks", sleeps).unwrap();
+    thread
+}
+
+#[test]
+fn reading_the_stage_never_blocks_the_engine() {
+    let (engine, status) = watch::channel(ReceiveStatus::default());
+    let expected = Default::default();
+    let migration = super::Migration {
+        id: MigrationId(7),
+        side: super::Side::Receiving { status, expected },
+        in_place: false,
+        permit_ns: 0,
+        running_ns: 0,
+    };
+    // A reader and the next update queue behind this update. The lock is fair, so that update is already pending when
+    // the reader gets its first borrow.
+    let (next, mut threads) = (engine.clone(), Vec::new());
+    engine.send_modify(|_| {
+        threads.push(spawn_blocked(move || _ = migration.stage()));
+        threads.push(spawn_blocked(move || next.send_modify(|it| it.round = 2)));
+    });
+    let have_ended = || Ok(threads.iter().all(JoinHandle::is_finished).then_some(()));
+    wait_until_blocking("the reader and the engine continue", have_ended).unwrap();
+    assert_eq!(engine.borrow().round, 2);
 }
