@@ -325,7 +325,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
     /// Sends *Ready* once the regions match and every channel is open.
     fn begin(&mut self) {
         if self.set_up && self.channels.len() == usize::from(self.announced) {
-            self.answer(0, Frame::new(Kind::Ready, &[]));
+            self.answer(Frame::new(Kind::Ready, &[]));
             self.bounded = false;
             self.status.send_modify(|status| {
                 status.stage = ReceiveStage::Incoming;
@@ -344,7 +344,9 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
                 if mark.last {
                     self.ended.insert(channel, totals);
                 } else {
-                    self.answer(channel, mark.encode(Kind::RoundAck));
+                    if let Some(channel) = self.channels.get(&channel) {
+                        channel.acknowledged.send_replace(mark);
+                    }
                     let under_way = mark.round + u32::from(mark.portion == 0);
                     self.status
                         .send_modify(|status| status.round = status.round.max(under_way));
@@ -444,7 +446,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
             status: self.status.clone(),
         };
         self.fetching = Some(fetch.begin(left).await.map_err(host)?);
-        self.answer(0, Frame::new(Kind::Ready, &[]));
+        self.answer(Frame::new(Kind::Ready, &[]));
         Ok(())
     }
 
@@ -460,7 +462,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
             Ok(_) => Frame::new(Kind::Complete, &[]),
             Err(error) => encode_error(&error.to_string()),
         };
-        self.answer(0, goodbye);
+        self.answer(goodbye);
         self.delivery = None;
         // With the queues closed, readers discard input until the source disconnects or the timeout expires. Closing
         // with unread data would cause a reset, which could lose the last frame.
@@ -493,9 +495,10 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
         })
     }
 
-    fn answer(&self, channel: u16, frame: Frame) {
-        if let Some(channel) = self.channels.get(&channel) {
-            // The queue fills only if the source stops reading, which a timeout detects.
+    /// Sends a control frame on channel 0.
+    fn answer(&self, frame: Frame) {
+        if let Some(channel) = self.channels.get(&0) {
+            // The queue has room for all of them. A closed one means that the source is gone, which the reader reports.
             let _ = channel.answers.try_send(frame);
         }
     }

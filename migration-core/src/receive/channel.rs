@@ -6,7 +6,7 @@
 
 use super::intake::{ChannelEvent, Intake};
 use crate::error::ReceiveError;
-use crate::frame::{Frame, Header, Kind, encode_numbers};
+use crate::frame::{Frame, Header, Kind, RoundMark, encode_numbers};
 use crate::machine::MemorySink;
 use crate::relay;
 use crate::stream::inbox::Inbox;
@@ -14,13 +14,13 @@ use crate::wire::{FrameReader, FrameWriter, WireError};
 use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 /// Frames read ahead of the thread that writes memory.
 const READ_AHEAD: usize = 2;
 
-/// The capacity of the reply queue. A round needs one reply.
+/// The capacity of the reply queue. A connection carries at most two *Ready* frames and a closing one.
 const ANSWERS_MAX: usize = 8;
 
 /// A channel's number, and its event or error.
@@ -29,6 +29,8 @@ pub type Report = (u16, Result<ChannelEvent, ReceiveError>);
 /// The driver's end of a channel. Dropping it closes the sending direction.
 pub struct Channel {
     pub answers: mpsc::Sender<Frame>,
+    /// The latest mark to acknowledge. It implies all earlier ones, so a slow writer may skip those, but never the last.
+    pub acknowledged: watch::Sender<RoundMark>,
 }
 
 /// Starts the tasks of an admitted channel.
@@ -42,17 +44,22 @@ pub fn start<S: MemorySink + ?Sized>(
 ) -> Channel {
     let (reader, writer) = halves;
     let (answers, outgoing) = mpsc::channel(ANSWERS_MAX);
+    let (acknowledged, marks) = watch::channel(RoundMark::default());
+    let opened = Channel {
+        answers,
+        acknowledged,
+    };
     let (thread, inbox) = (
         relay::thread(channel),
         intake.inbox().filter(|_| has_chunks),
     );
     tasks.spawn_on(
-        answer(channel, writer, outgoing, inbox.cloned(), heartbeat),
+        answer(channel, writer, outgoing, marks, inbox.cloned(), heartbeat),
         &thread,
     );
     if inbox.is_some() {
         tasks.spawn_on(relay_chunks(channel, reader, intake, reports), &thread);
-        return Channel { answers };
+        return opened;
     }
     let (frames, mut incoming) = mpsc::channel::<Item>(READ_AHEAD);
     let (give_back, buffers) = mpsc::channel(READ_AHEAD + 1);
@@ -77,7 +84,7 @@ pub fn start<S: MemorySink + ?Sized>(
             }
         }
     });
-    Channel { answers }
+    opened
 }
 
 /// Reads and handles the frames of a hypervisor's stream, none of which blocks.
@@ -139,6 +146,7 @@ async fn answer(
     channel: u16,
     mut writer: FrameWriter,
     mut outgoing: mpsc::Receiver<Frame>,
+    mut marks: watch::Receiver<RoundMark>,
     inbox: Option<Arc<Inbox>>,
     heartbeat: Duration,
 ) {
@@ -156,6 +164,7 @@ async fn answer(
                 Some(frame) => frame,
                 None => return writer.close().await,
             },
+            Ok(()) = marks.changed() => marks.borrow_and_update().encode(Kind::RoundAck),
             Some(frame) = acknowledgement => frame,
             () = tokio::time::sleep(heartbeat) => Frame::new(Kind::Heartbeat, &[]),
         };

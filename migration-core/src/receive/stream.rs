@@ -44,7 +44,7 @@ impl<S: MachineSink + ?Sized, P: MemorySink + ?Sized> Driver<S, P> {
                 delivery,
             };
             self.fetching = Some(fetch.begin(*remaining_bytes));
-            self.answer(0, Frame::new(Kind::Ready, &[]));
+            self.answer(Frame::new(Kind::Ready, &[]));
             return Ok(());
         }
         let counts = delivery.inbox.counts().map_err(bad)?;
