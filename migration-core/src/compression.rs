@@ -424,8 +424,8 @@ mod tests {
             compressor.record_outcome(outcome, &link);
             frame.kind()
         };
-        // One second per MiB is slower than compression, even in a debug build.
-        let slow: Vec<Kind> = (0..8).map(|_| go(1_000_000, 9_000_000)).collect();
+        // One second per KiB is slower than compression on any host.
+        let slow: Vec<Kind> = (0..8).map(|_| go(1_000_000_000, 9_000_000)).collect();
         assert_eq!((slow[0], slow[7]), (Kind::Pages, Kind::Packed));
         // The link is fast now, which shows once a batch is sent uncompressed.
         let quick = (0..4_000).map(|_| go(100, 0)).last();

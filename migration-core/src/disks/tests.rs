@@ -2,9 +2,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
-use tokio::io::copy_bidirectional;
+use host_util::testing::PATIENCE;
+use tokio::io::{AsyncReadExt, copy};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -122,7 +122,7 @@ impl DiskSink for Disk {
     }
 }
 
-/// A connector whose first connections break after a while.
+/// A connector whose first connections break in the middle of the copy.
 struct Breaking {
     inner: TcpConnector,
     breaks: AtomicUsize,
@@ -132,17 +132,30 @@ struct Breaking {
 impl Connector for Breaking {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
         let breaks = self.breaks.load(Ordering::SeqCst) > 0;
-        let mut far = self.inner.connect(channel).await?;
+        let far = self.inner.connect(channel).await?;
         if !breaks {
             return Ok(far);
         }
         self.breaks.fetch_sub(1, Ordering::SeqCst);
-        let (near, mut middle) = tokio::io::duplex(1 << 20);
+        let (near, middle) = tokio::io::duplex(1 << 20);
         tokio::spawn(async move {
-            let carrying = copy_bidirectional(&mut middle, &mut far);
-            let _ = tokio::time::timeout(Duration::from_millis(30), carrying).await;
+            let (sent, mut to_near) = tokio::io::split(middle);
+            let (mut replies, mut to_far) = tokio::io::split(far);
+            let mut first = sent.take(3 << 20);
+            tokio::select! {
+                _ = copy(&mut first, &mut to_far) => {}
+                _ = copy(&mut replies, &mut to_near) => {}
+            }
         });
         Ok(Box::new(near))
+    }
+}
+
+fn send_options() -> SendOptions {
+    SendOptions {
+        dead_after: PATIENCE,
+        setup_timeout: PATIENCE,
+        ..SendOptions::default()
     }
 }
 
@@ -153,7 +166,10 @@ async fn destination(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connector = TcpConnector::new(vec![listener.local_addr().unwrap()]);
     let (streams, taken) = mpsc::channel(1);
-    let options = ReceiveOptions::default();
+    let options = ReceiveOptions {
+        handshake_timeout: PATIENCE,
+        ..ReceiveOptions::default()
+    };
     let taking = tokio::spawn(async move {
         let (admitted, _visitors) = mpsc::channel(1);
         let acceptor = Arc::new(TcpAcceptor { listener });
@@ -186,7 +202,7 @@ async fn copy_survives_writes_and_broken_links() {
         Arc::new(connector),
         CREDENTIALS,
         sources.collect(),
-        SendOptions::default(),
+        send_options(),
         status,
         finish.clone(),
     ));
@@ -220,7 +236,7 @@ async fn source_receives_the_rejection_reason() {
     let copy = async |connector: TcpConnector, credentials| {
         let status = watch::Sender::new(CopyStatus::default());
         let disks: Vec<Arc<dyn DiskSource>> = vec![Disk::new(|_| 1)];
-        let (options, finish) = (SendOptions::default(), Finish::new());
+        let (options, finish) = (send_options(), Finish::new());
         copy_disks(
             Arc::new(connector),
             credentials,
@@ -251,8 +267,8 @@ async fn source_receives_the_rejection_reason() {
 #[tokio::test]
 async fn no_heartbeat_precedes_the_first_reply() {
     let (near, far) = tokio::io::duplex(1 << 10);
-    let (_, writer) = split(Box::new(near), Duration::from_secs(9));
-    let (mut reader, _writer) = split(Box::new(far), Duration::from_secs(9));
+    let (_, writer) = split(Box::new(near), PATIENCE);
+    let (mut reader, _writer) = split(Box::new(far), PATIENCE);
     let (answers, outgoing) = mpsc::channel(1);
     let answering = tokio::spawn(receive::answer(writer, outgoing));
     // Give the task a chance to send something else first.

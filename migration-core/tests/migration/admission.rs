@@ -1,16 +1,18 @@
 //! Tests admission with wrong tickets, garbage and idle clients.
 
-use crate::fake::{Fake, Guest};
-use crate::rig::{Attempt, Cut, credentials, network};
+use crate::clock;
+use crate::fake::Fake;
+use crate::rig::{Attempt, Cut, credentials, network, receive_options, send_in_vain, send_options};
 use async_trait::async_trait;
-use migration_core::{
-    BandwidthCap, BoxStream, Connector, Credentials, SendError, SendOptions, Ticket, send,
-};
+use migration_core::{BandwidthCap, BoxStream, Connector, Credentials, SendError, Ticket};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
+
+/// The silence timeout of the tests that stall a link. It is in real time.
+pub const SILENCE: Duration = Duration::from_secs(3);
 
 /// Relays both directions until `stall`, then keeps the connections open without forwarding.
 pub struct Relay {
@@ -26,8 +28,9 @@ impl Connector for Relay {
         let stall = Arc::clone(&self.stall);
         tokio::spawn(async move {
             tokio::select! {
-                _ = tokio::io::copy_bidirectional(&mut middle, &mut far) => {}
+                biased;
                 () = stall.notified() => std::future::pending().await,
+                _ = tokio::io::copy_bidirectional(&mut middle, &mut far) => {}
             }
         });
         Ok(Box::new(near))
@@ -37,11 +40,10 @@ impl Connector for Relay {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_clients_do_not_disturb_the_source() {
     let (source, sink) = (Fake::filled(21), Fake::new());
-    let _guest = Guest::start(&source, 100, Duration::from_micros(500));
+    source.start_guest(100, 20);
     let (caller, port, _) = network(0, Cut::Never);
     let mut attempt = Attempt::new(Arc::clone(&caller) as Arc<dyn Connector>, port, 2);
     attempt.send_options.cap = BandwidthCap::new(16 << 20);
-    attempt.send_options.stop_timeout = Duration::from_secs(60);
     let mut status = attempt.source_status.subscribe();
     // The destination stops answering when the migration ends, so that must wait for the last stranger.
     let unfinished = Arc::clone(&source.pause_gate).lock_owned().await;
@@ -76,7 +78,7 @@ async fn rejected_clients_do_not_disturb_the_source() {
             garbage.read_to_end(&mut answer).await.unwrap();
             assert_eq!(&answer[..4], b"BTNM", "a reason, and then the end");
         }
-        // An idle client only causes a handshake timeout.
+        // An idle client delays nothing.
         caller.connect(0).await.unwrap()
     });
     let outcome = attempt.run(&source, &sink).await;
@@ -88,24 +90,7 @@ async fn rejected_clients_do_not_disturb_the_source() {
 
 /// Runs an unauthorized attempt, which must fail without pausing its VM.
 async fn stranger(caller: &Arc<crate::rig::Caller>, credentials: Credentials) -> SendError {
-    let machine = Fake::new();
-    let (status, _) = watch::channel(Default::default());
-    let caller = Arc::clone(caller);
-    let failed = send(
-        caller,
-        credentials,
-        Arc::clone(&machine),
-        SendOptions {
-            channels: 2,
-            ..SendOptions::default()
-        },
-        status,
-        Default::default(),
-    )
-    .await
-    .unwrap_err();
-    assert!(!failed.said_quiet && !failed.machine_stopped && machine.is_running());
-    failed.cause
+    send_in_vain(caller.clone(), credentials, &Fake::new(), send_options(2)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,16 +99,16 @@ async fn destination_times_out_without_a_source() {
     let (status, _) = watch::channel(Default::default());
     let options = migration_core::ReceiveOptions {
         source_timeout: Duration::from_millis(50),
-        ..Default::default()
+        ..receive_options()
     };
-    let result = migration_core::receive(
+    let result = clock::run(migration_core::receive(
         port,
         credentials(),
         Fake::new(),
         options,
         status,
         Default::default(),
-    )
+    ))
     .await;
     let error = result.unwrap_err();
     assert!(

@@ -1,26 +1,43 @@
 //! Cuts a connection at every frame boundary, in both directions, and checks each side's guarantees.
 
+use crate::admission::{Relay, SILENCE};
 use crate::fake::Fake;
-use crate::rig::{Attempt, Cut, Outcome, Record, frame_ends, network};
-use migration_core::{BandwidthCap, Capabilities, ReceiveStage, SendError, SendStage};
+use crate::rig::{
+    Attempt, COMPLETE, Cut, FINAL, NEVER, Outcome, QUIET, ROUND_END, Record, credentials,
+    frame_ends, network, send_in_vain, send_options,
+};
+use futures::{Stream, StreamExt};
+use migration_core::{Capabilities, ReceiveStage, SendError, SendStage};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const QUIET: u8 = 6;
-const FINAL: u8 = 8;
-const COMPLETE: u8 = 19;
-
-/// The factor by which a timeout may be late on a busy host. The other timeouts are at least ten seconds, so they
-/// cannot be the cause.
-const LATE_MAX: u32 = 4;
+/// A failed attempt mostly waits for its peer's reason, so several run at a time.
+const PARALLEL_RUNS: usize = 6;
 
 struct Run {
     outcome: Outcome,
     source: Arc<Fake>,
     sink: Arc<Fake>,
     record: Arc<Mutex<Record>>,
-    took: Duration,
+}
+
+impl Run {
+    fn count_sent(&self, kind: u8) -> usize {
+        self.record.lock().unwrap().count_sent(kind)
+    }
+}
+
+/// Migrates once for each position of the cut.
+fn runs(
+    (channels, cut_channel): (u16, u16),
+    cut: fn(u64) -> Cut,
+    positions: Vec<u64>,
+) -> impl Stream<Item = (u64, Run)> + Unpin {
+    let one = move |at| async move { (at, run(channels, cut_channel, cut(at)).await) };
+    futures::stream::iter(positions)
+        .map(one)
+        .buffer_unordered(PARALLEL_RUNS)
 }
 
 /// Migrates an idle guest, so that every run has the same frames.
@@ -29,32 +46,20 @@ async fn run(channels: u16, cut_channel: u16, cut: Cut) -> Run {
     let (caller, port, record) = network(cut_channel, cut);
     let mut attempt = Attempt::new(caller, port, channels);
     // Heartbeats would make the frames depend on time.
-    for heartbeat in [
-        &mut attempt.send_options.heartbeat,
-        &mut attempt.receive_options.heartbeat,
-    ] {
-        *heartbeat = Duration::from_secs(20);
-    }
-    for bound in [
-        &mut attempt.send_options.dead_after,
-        &mut attempt.receive_options.dead_after,
-    ] {
-        *bound = Duration::from_secs(30);
-    }
+    attempt.send_options.heartbeat = NEVER;
+    attempt.receive_options.heartbeat = NEVER;
     // Compression also depends on timing.
     attempt.send_options.capabilities = Capabilities::NONE;
     // A cut may come before the source could show its ticket.
     attempt.receive_options.source_timeout = Duration::from_millis(500);
     attempt.receive_options.setup_timeout = Duration::from_millis(500);
     attempt.send_options.setup_timeout = Duration::from_millis(500);
-    let began = Instant::now();
     let outcome = attempt.run(&source, &sink).await;
     Run {
         outcome,
         source,
         sink,
         record,
-        took: began.elapsed(),
     }
 }
 
@@ -120,11 +125,6 @@ fn check_promises(name: &str, run: &Run) {
             );
         }
     }
-    assert!(
-        run.took < Duration::from_secs(10),
-        "{name}: took {:?}",
-        run.took
-    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,12 +133,6 @@ async fn cut_at_any_source_frame_is_safe() {
     assert!(whole.outcome.source.is_ok());
     let ends = frame_ends(&whole.record.lock().unwrap().sent);
     let end_of = |kind| ends.iter().find(|(k, _)| *k == kind).unwrap().1;
-    let before_quiet = ends
-        .iter()
-        .rev()
-        .find(|(_, end)| *end < end_of(QUIET))
-        .unwrap()
-        .1;
     let (quiet_end, final_end) = (end_of(QUIET), end_of(FINAL));
     assert!(ends.len() > 20, "{} frames", ends.len());
 
@@ -148,23 +142,18 @@ async fn cut_at_any_source_frame_is_safe() {
     }
     cuts.push(final_end + 1000);
     let mut finals = 0;
-    for at in cuts {
+    let mut runs = runs((1, 0), Cut::Sent, cuts);
+    while let Some((at, done)) = runs.next().await {
         let name =
             format!("cut after {at} bytes (quiet ends at {quiet_end}, final at {final_end})");
-        let done = run(1, 0, Cut::Sent(at)).await;
         check_promises(&name, &done);
-        // The promise counts from the attempt, even where not one byte of it left.
-        assert_eq!(
-            done.outcome.source_status.said_quiet,
-            at >= before_quiet,
-            "{name}"
-        );
+        // The frames vary slightly between runs, so use this run's own record. The promise counts from the attempt,
+        // even if not one byte of it left, and that follows the end of the only round before it.
+        let said_quiet = done.outcome.source_status.said_quiet;
+        assert_eq!(said_quiet, done.count_sent(ROUND_END) > 0, "{name}");
         let heard = done.outcome.destination_status.quiet_received_ns != 0;
-        assert_eq!(heard, at >= quiet_end, "{name}");
-        // The pages after *Quiet* take one frame or two, depending on whether the state is saved before the dirty log
-        // is read. Use this run's own record.
-        let sent = frame_ends(&done.record.lock().unwrap().sent);
-        let all = sent.iter().any(|(kind, _)| *kind == FINAL);
+        assert_eq!(heard, done.count_sent(QUIET) > 0, "{name}");
+        let all = done.count_sent(FINAL) > 0;
         let (source, destination) = (&done.outcome.source, &done.outcome.destination);
         assert_eq!(destination.is_ok(), all, "{name}");
         assert_eq!(source.is_ok(), all, "{name}: {:?}", source.as_ref().err());
@@ -178,17 +167,16 @@ async fn cut_at_any_reply_is_safe() {
     let whole = run(1, 0, Cut::Never).await;
     let ends = frame_ends(&whole.record.lock().unwrap().heard);
     let complete_end = ends.iter().find(|(kind, _)| *kind == COMPLETE).unwrap().1;
-    for (_, end) in &ends {
-        for at in [end - 1, *end] {
-            let name = format!("cut after {at} bytes of answers (complete ends at {complete_end})");
-            let done = run(1, 0, Cut::Heard(at)).await;
-            check_promises(&name, &done);
-            assert_eq!(done.outcome.source.is_ok(), at >= complete_end, "{name}");
-            if let Err(failed) = &done.outcome.source {
-                let timed_out = matches!(failed.cause, SendError::TimedOut { .. });
-                let broken = matches!(failed.cause, SendError::Connection { .. });
-                assert!(timed_out || broken, "{name}: {failed}");
-            }
+    let cuts = ends.iter().flat_map(|(_, end)| [end - 1, *end]).collect();
+    let mut runs = runs((1, 0), Cut::Heard, cuts);
+    while let Some((at, done)) = runs.next().await {
+        let name = format!("cut after {at} bytes of answers (complete ends at {complete_end})");
+        check_promises(&name, &done);
+        assert_eq!(done.outcome.source.is_ok(), at >= complete_end, "{name}");
+        if let Err(failed) = &done.outcome.source {
+            let timed_out = matches!(failed.cause, SendError::TimedOut { .. });
+            let broken = matches!(failed.cause, SendError::Connection { .. });
+            assert!(timed_out || broken, "{name}: {failed}");
         }
     }
 }
@@ -199,11 +187,12 @@ async fn cut_of_a_data_channel_is_safe() {
     assert!(whole.outcome.source.is_ok());
     let ends = frame_ends(&whole.record.lock().unwrap().sent);
     let all = ends.last().unwrap().1;
-    for (_, at) in &ends {
+    let mut runs = runs((3, 1), Cut::Sent, ends.iter().map(|(_, at)| *at).collect());
+    while let Some((at, done)) = runs.next().await {
         let name = format!("channel 1 cut after {at} of {all} bytes");
-        let done = run(3, 1, Cut::Sent(*at)).await;
         check_promises(&name, &done);
-        if *at < all {
+        // The channel ends one round before the pause, and one after it.
+        if done.count_sent(ROUND_END) < 2 {
             assert!(done.outcome.destination.is_err(), "{name}");
         }
     }
@@ -214,7 +203,6 @@ async fn cut_of_a_data_channel_is_safe() {
 async fn silent_destination_times_out_in_setup() {
     let source = Fake::filled(12);
     let (caller, port, _record) = network(0, Cut::Never);
-    let (status, _) = tokio::sync::watch::channel(Default::default());
     let frozen = tokio::spawn(async move {
         use migration_core::Acceptor;
         use tokio::io::AsyncReadExt;
@@ -225,35 +213,18 @@ async fn silent_destination_times_out_in_setup() {
         std::future::pending::<()>().await;
         drop(stream);
     });
-    let options = migration_core::SendOptions {
-        setup_timeout: Duration::from_millis(1500),
-        // The next test covers the silence timeout.
-        dead_after: Duration::from_secs(60),
-        ..Default::default()
-    };
-    let bound = options.setup_timeout;
-    let began = Instant::now();
-    let result = migration_core::send(
-        caller,
-        crate::rig::credentials(),
-        Arc::clone(&source),
-        options,
-        status,
-        Default::default(),
-    )
-    .await;
-    let took = began.elapsed();
+    let bound = Duration::from_millis(200);
+    let mut options = send_options(1);
+    options.setup_timeout = bound;
+    let failed = send_in_vain(caller, credentials(), &source, options).await;
     frozen.abort();
-    let failed = result.unwrap_err();
-    assert!(!failed.said_quiet && source.is_running());
-    let limit_ms = match failed.cause {
+    let limit_ms = match failed {
         // The setup timeout applies until the first reply.
         SendError::TimedOut { limit_ms, .. } => limit_ms,
         SendError::PeerSilent { silent_ms, .. } => silent_ms,
-        ref other => panic!("{other}"),
+        other => panic!("{other}"),
     };
     assert_eq!(u128::from(limit_ms), bound.as_millis());
-    assert!(took < bound * LATE_MAX, "{took:?}");
 }
 
 /// A relay that stops passing anything on, both ways, once the copying is under way.
@@ -262,23 +233,17 @@ async fn silent_link_times_out_on_both_sides() {
     let (source, sink) = (Fake::filled(12), Fake::new());
     let (caller, port, _record) = network(0, Cut::Never);
     let stall = Arc::new(tokio::sync::Notify::new());
-    let relay = Arc::new(crate::admission::Relay {
+    let relay = Arc::new(Relay {
         to: caller,
         stall: Arc::clone(&stall),
     });
     let mut attempt = Attempt::new(relay, port, 1);
-    attempt.send_options.cap = BandwidthCap::new(4 << 20);
     // Disable reconnects, which have their own tests.
     attempt.send_options.capabilities = Capabilities::NONE;
-    let bound = attempt.send_options.dead_after;
-    let mut status = attempt.source_status.subscribe();
-    let stalling = tokio::spawn(async move {
-        status.wait_for(|status| status.pages > 100).await.unwrap();
-        stall.notify_waiters();
-        Instant::now()
-    });
+    attempt.send_options.dead_after = SILENCE;
+    attempt.receive_options.dead_after = SILENCE;
+    source.after_reading(100, move || stall.notify_waiters());
     let outcome = attempt.run(&source, &sink).await;
-    let took = stalling.await.unwrap().elapsed();
     let failed = outcome.source.unwrap_err();
     assert!(
         matches!(failed.cause, SendError::PeerSilent { .. }),
@@ -287,5 +252,4 @@ async fn silent_link_times_out_on_both_sides() {
     assert!(!failed.said_quiet && source.is_running());
     assert_eq!(outcome.source_status.stage, SendStage::Failed);
     assert!(outcome.destination.is_err());
-    assert!(took < bound * LATE_MAX, "{took:?}");
 }

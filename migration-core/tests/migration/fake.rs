@@ -1,4 +1,4 @@
-//! A fake VM: atomic memory, a dirty log with KVM's semantics, and a guest thread.
+//! A fake VM: atomic memory, a dirty log with KVM's semantics, and a guest that writes while it is copied.
 
 use crate::missing_pages::Late;
 use crate::stream::{Handle, Hypervisor};
@@ -9,11 +9,23 @@ use migration_core::{
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock};
 
 const WORDS: u64 = (PAGE_SIZE / 8) as u64;
+
+type Action = Box<dyn FnOnce() + Send>;
+
+/// A guest whose writes follow the pages that the engine reads, so that its dirty rate relative to the copy is the same
+/// on any host.
+struct Guest {
+    random: StdRng,
+    words: u64,
+    hot_pages: u64,
+    percent: u64,
+    /// The writes that are due, in ten-thousandths.
+    due: u64,
+    writes: u64,
+}
 
 /// Both ends of a migration.
 pub struct Fake {
@@ -25,7 +37,9 @@ pub struct Fake {
     device_log: Vec<Vec<AtomicU64>>,
     pub logging: AtomicBool,
     running: Mutex<bool>,
-    run_again: Condvar,
+    guest: Mutex<Option<Guest>>,
+    pages_read: AtomicU64,
+    trigger: Mutex<Option<(u64, Action)>>,
     /// While this is locked, the VM does not pause, so its migration cannot end.
     pub pause_gate: Arc<tokio::sync::Mutex<()>>,
     pub quiet: AtomicBool,
@@ -76,7 +90,9 @@ impl Fake {
             regions,
             logging: AtomicBool::new(false),
             running: Mutex::new(true),
-            run_again: Condvar::new(),
+            guest: Mutex::default(),
+            pages_read: AtomicU64::new(0),
+            trigger: Mutex::default(),
             pause_gate: Arc::default(),
             quiet: AtomicBool::new(false),
             loaded: Mutex::new(None),
@@ -153,7 +169,6 @@ impl Fake {
     /// Resumes the VM, as only a monitor may.
     pub fn resume(&self) {
         *self.running.lock().unwrap() = true;
-        self.run_again.notify_all();
     }
 
     /// Describes the first difference between two VMs' memory.
@@ -171,69 +186,52 @@ impl Fake {
     }
 }
 
-/// A vCPU that dirties memory until it is dropped.
-pub struct Guest {
-    over: Arc<AtomicBool>,
-    pub writes: Arc<AtomicU64>,
-    thread: Option<JoinHandle<()>>,
-    machine: Arc<Fake>,
-}
-
-impl Guest {
-    /// Writes to `hot_pages` pages at random: bursts of 32 writes, `pause` between them.
-    pub fn start(machine: &Arc<Fake>, hot_pages: u64, pause: Duration) -> Guest {
-        Guest::within(WORDS, machine, hot_pages, pause)
+impl Fake {
+    /// Makes the running guest write to the first `hot_pages` pages of each region at random, `percent` times for every
+    /// 100 pages that the engine reads.
+    pub fn start_guest(&self, hot_pages: u64, percent: u64) {
+        self.start_guest_within(WORDS, hot_pages, percent);
     }
 
-    /// Like `start`, but writes only the first `words` of each page, so the rest never changes.
-    pub fn within(words: u64, machine: &Arc<Fake>, hot_pages: u64, pause: Duration) -> Guest {
-        let over = Arc::new(AtomicBool::new(false));
-        let writes = Arc::new(AtomicU64::new(0));
-        let (ended, count, fake) = (Arc::clone(&over), Arc::clone(&writes), Arc::clone(machine));
-        let thread = std::thread::spawn(move || {
-            let mut random = StdRng::seed_from_u64(1);
-            while !ended.load(SeqCst) {
-                {
-                    let running = fake.running.lock().unwrap();
-                    let wait = Duration::from_millis(50);
-                    let (running, _) = fake
-                        .run_again
-                        .wait_timeout_while(running, wait, |r| !*r)
-                        .unwrap();
-                    if !*running {
-                        continue;
-                    }
-                    for _ in 0..32 {
-                        let region = random.random_range(0..fake.regions.len());
-                        let page =
-                            random.random_range(0..hot_pages.min(fake.regions[region].pages));
-                        let number = count.fetch_add(1, SeqCst);
-                        if words == WORDS && number % 64 == 63 {
-                            fake.guest_zero(region, page);
-                        } else {
-                            fake.guest_write(region, page, random.random_range(0..words), number);
-                        }
-                    }
-                }
-                let goes = 100 - u32::from(fake.slowed_percent.load(SeqCst).min(99));
-                std::thread::sleep(pause * 100 / goes);
-            }
+    /// Like `start_guest`, but writes only the first `words` of each page, so the rest never changes.
+    pub fn start_guest_within(&self, words: u64, hot_pages: u64, percent: u64) {
+        *self.guest.lock().unwrap() = Some(Guest {
+            random: StdRng::seed_from_u64(1),
+            words,
+            hot_pages,
+            percent,
+            due: 0,
+            writes: 0,
         });
-        Guest {
-            over,
-            writes,
-            thread: Some(thread),
-            machine: Arc::clone(machine),
-        }
     }
-}
 
-impl Drop for Guest {
-    fn drop(&mut self) {
-        self.over.store(true, SeqCst);
-        self.machine.run_again.notify_all();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
+    /// Runs `action` in the middle of a copy, once the engine has read `pages` more pages.
+    pub fn after_reading(&self, pages: u64, action: impl FnOnce() + Send + 'static) {
+        let at = self.pages_read.load(SeqCst) + pages;
+        *self.trigger.lock().unwrap() = Some((at, Box::new(action)));
+    }
+
+    fn run_guest(&self, pages_read: u64) {
+        // The lock keeps the VM from pausing in the middle of a write.
+        let running = self.running.lock().unwrap();
+        let mut guest = self.guest.lock().unwrap();
+        let Some(guest) = guest.as_mut().filter(|_| *running) else {
+            return;
+        };
+        let speed_percent = 100 - u64::from(self.slowed_percent.load(SeqCst));
+        guest.due += pages_read * guest.percent * speed_percent;
+        while guest.due >= 10_000 {
+            guest.due -= 10_000;
+            guest.writes += 1;
+            let region = guest.random.random_range(0..self.regions.len());
+            let hot_pages = guest.hot_pages.min(self.regions[region].pages);
+            let page = guest.random.random_range(0..hot_pages);
+            if guest.words == WORDS && guest.writes.is_multiple_of(64) {
+                self.guest_zero(region, page);
+            } else {
+                let word = guest.random.random_range(0..guest.words);
+                self.guest_write(region, page, word, guest.writes);
+            }
         }
     }
 }
@@ -290,6 +288,13 @@ impl MemorySource for Fake {
             .zip(buffer.chunks_exact_mut(8))
         {
             out.copy_from_slice(&word.load(SeqCst).to_le_bytes());
+        }
+        let pages = (buffer.len() / PAGE_SIZE) as u64;
+        self.run_guest(pages);
+        let total = self.pages_read.fetch_add(pages, SeqCst) + pages;
+        let due = self.trigger.lock().unwrap().take_if(|(at, _)| total >= *at);
+        if let Some((_, action)) = due {
+            action();
         }
         Ok(())
     }

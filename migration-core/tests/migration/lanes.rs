@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use host_util::testing::PATIENCE;
 use migration_core::stream::{
     Outflow, StreamEvent, StreamFeatures, StreamLayout, StreamProgress, StreamSink, StreamSource,
     Switchover,
@@ -134,10 +135,7 @@ impl Pair {
         let lanes = self.layout.lock().unwrap().unwrap().lanes;
         let mut intact = self.intact.subscribe();
         let all = intact.wait_for(|count| *count == lanes);
-        *tokio::time::timeout(Duration::from_secs(60), all)
-            .await
-            .unwrap()
-            .unwrap()
+        *tokio::time::timeout(PATIENCE, all).await.unwrap().unwrap()
     }
 }
 
@@ -226,7 +224,9 @@ pub async fn migrate(attempt: Attempt, pair: &Arc<Pair>) -> Outcome {
         attempt.destination_status.clone(),
         attempt.cancel_receive,
     );
-    let (source, destination) = tokio::join!(tokio::spawn(sending), tokio::spawn(receiving));
+    let runtime = attempt.runtime;
+    let both = futures::future::join(runtime.spawn(sending), runtime.spawn(receiving));
+    let (source, destination) = tokio::time::timeout(PATIENCE, both).await.unwrap();
     Outcome {
         source: source.unwrap(),
         destination: destination.unwrap(),

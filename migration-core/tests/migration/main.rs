@@ -1,7 +1,9 @@
 //! Tests complete migrations between fake VMs.
 
+mod acknowledgements;
 mod admission;
 mod capabilities;
+mod clock;
 mod cuts;
 mod fake;
 mod lanes;

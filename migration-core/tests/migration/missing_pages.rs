@@ -1,6 +1,7 @@
 //! Simulates userfaultfd: an access to a missing page blocks until the page is installed.
 
 use crate::fake::Fake;
+use host_util::testing::PATIENCE;
 use migration_core::{HostError, MemorySink, PAGE_SIZE, PostCopyPages};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Condvar, Mutex, Weak};
@@ -38,11 +39,10 @@ impl Late {
             state.touched.push((region, page));
             self.changed.notify_all();
         }
-        let bound = Duration::from_secs(30);
         let absent = |state: &mut State| state.absent.contains(&(region, page));
         let (_state, waited) = self
             .changed
-            .wait_timeout_while(state, bound, absent)
+            .wait_timeout_while(state, PATIENCE, absent)
             .unwrap();
         assert!(
             !waited.timed_out(),

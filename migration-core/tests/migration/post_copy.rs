@@ -1,14 +1,11 @@
 //! Tests post-copy, in which a VM runs before all of its memory has arrived.
 
-use crate::fake::{Fake, Guest};
+use crate::fake::Fake;
 use crate::missing_pages::Late;
-use crate::rig::{Attempt, Cut, Outcome, network, network_cut, network_cut_later};
+use crate::rig::{Attempt, COMPLETE, Cut, Outcome, network, network_cut, network_cut_later};
+use host_util::testing::PATIENCE;
 use migration_core::{BandwidthCap, Capabilities, Policy, PostCopy, PostCopyStatus, SendError};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Kinds of frames.
-const COMPLETE: u8 = 19;
 
 /// Allows no downtime, so that the migration never converges.
 fn post_copy() -> Policy {
@@ -38,7 +35,6 @@ async fn assert_completes(
             .map(|(region, page)| (region, page, touching.read(region, page)))
             .collect::<Vec<_>>()
     });
-    let bound = Duration::from_secs(30);
     let whole = async {
         received
             .fetching
@@ -49,7 +45,7 @@ async fn assert_completes(
             .unwrap();
         sent.serving.as_mut().expect("memory is left").over().await;
     };
-    tokio::time::timeout(bound, whole)
+    tokio::time::timeout(PATIENCE, whole)
         .await
         .expect("all memory comes");
     for (region, page, found) in guest.await.unwrap() {
@@ -72,9 +68,8 @@ async fn non_converging_guest_uses_post_copy() {
         let (caller, port, _) = network(0, Cut::Never);
         let mut attempt = Attempt::new(caller, port, channels);
         attempt.send_options.policy = post_copy();
-        let guest = Guest::start(&source, 1000, Duration::from_micros(100));
+        source.start_guest(1000, 100);
         let outcome = attempt.run(&source, &sink).await;
-        drop(guest);
         assert_completes(outcome, &source, &sink, &late).await;
     }
 }
@@ -95,9 +90,8 @@ async fn post_copy_survives_reconnects() {
             let mut attempt = Attempt::new(caller, port, 1);
             attempt.send_options.policy = post_copy();
             let status = attempt.destination_status.subscribe();
-            let guest = Guest::start(&source, 1000, Duration::from_micros(100));
+            source.start_guest(1000, 100);
             let outcome = attempt.run(&source, &sink).await;
-            drop(guest);
             assert_completes(outcome, &source, &sink, &late).await;
             assert_eq!(status.borrow().rest, PostCopyStatus::Whole);
             assert_eq!(status.borrow().missing_bytes, 0);
@@ -114,13 +108,11 @@ async fn cut_off_lasts_until_the_source_returns() {
     let mut attempt = Attempt::new(caller, port, 1);
     attempt.send_options.policy = post_copy();
     let mut status = attempt.destination_status.subscribe();
-    let guest = Guest::start(&source, 1000, Duration::from_micros(100));
+    source.start_guest(1000, 100);
     let outcome = attempt.run(&source, &sink).await;
-    drop(guest);
     assert!(late.absent() > 0);
-    let bound = Duration::from_secs(10);
     let cut_off = status.wait_for(|status| status.rest == PostCopyStatus::CutOff);
-    let missing = tokio::time::timeout(bound, cut_off)
+    let missing = tokio::time::timeout(PATIENCE, cut_off)
         .await
         .unwrap()
         .unwrap()
@@ -158,7 +150,6 @@ async fn source_serves_without_confirmation() {
     let mut failed = outcome.source.unwrap_err();
     assert!(failed.said_quiet, "{failed}");
     let mut received = outcome.destination.expect("all that it needs to run");
-    let bound = Duration::from_secs(30);
     let whole = async {
         received.fetching.as_mut().unwrap().whole().await.unwrap();
         failed
@@ -168,7 +159,7 @@ async fn source_serves_without_confirmation() {
             .over()
             .await;
     };
-    tokio::time::timeout(bound, whole)
+    tokio::time::timeout(PATIENCE, whole)
         .await
         .expect("all memory comes");
     assert_eq!(source.difference(&sink), None);

@@ -1,12 +1,12 @@
 //! Tests RDMA migrations between two local software devices, which `cargo xtask rdma` creates.
 
-use crate::fake::{Fake, Guest};
+use crate::fake::Fake;
 use crate::rig::Attempt;
 use migration_core::tls::rdma::{Devices, look};
 use migration_core::tls::{ExpectedSource, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
-    Acceptor, BandwidthCap, BoxStream, Capabilities, Connector, SendStatus, TcpAcceptor,
-    TcpConnector,
+    Acceptor, BandwidthCap, BoxStream, Capabilities, Connector, SendOptions, SendStatus,
+    TcpAcceptor, TcpConnector,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
@@ -48,6 +48,19 @@ async fn ends(able: Able, from: IpAddr, to: IpAddr) -> (Arc<dyn Connector>, Arc<
         caller = caller.by_rdma(opened());
     }
     (Arc::new(caller), Arc::new(port))
+}
+
+/// An attempt with the real clock and the default timeouts, because the kernel's devices do part of the work.
+fn in_real_time(caller: Arc<dyn Connector>, port: Arc<dyn Acceptor>, channels: u16) -> Attempt {
+    Attempt {
+        runtime: tokio::runtime::Handle::current(),
+        send_options: SendOptions {
+            channels,
+            ..SendOptions::default()
+        },
+        receive_options: Default::default(),
+        ..Attempt::new(caller, port, channels)
+    }
 }
 
 async fn connection(able: Able) -> (BoxStream, BoxStream) {
@@ -100,9 +113,9 @@ async fn running_vm_migrates_intact() {
     for channels in [1, 3] {
         let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
         let (source, sink) = (Fake::filled(40 + u64::from(channels)), Fake::new());
-        let _guest = Guest::start(&source, 50, Duration::from_millis(1));
+        source.start_guest(50, 20);
         let before = packets();
-        let mut attempt = Attempt::new(caller, port, channels);
+        let mut attempt = in_real_time(caller, port, channels);
         attempt.send_options.capabilities = Capabilities::REJOIN;
         let outcome = attempt.run(&source, &sink).await;
         assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
@@ -119,7 +132,7 @@ async fn running_vm_migrates_intact() {
 #[ignore = "needs RDMA devices: cargo xtask rdma"]
 async fn the_lanes_of_a_stream_arrive_intact_by_rdma() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
-    let (attempt, pair, before) = (Attempt::new(caller, port, 4), Arc::default(), packets());
+    let (attempt, pair, before) = (in_real_time(caller, port, 4), Arc::default(), packets());
     let outcome = crate::lanes::migrate(attempt, &pair).await;
     let status = outcome.source.unwrap().status;
     outcome.destination.unwrap();
@@ -132,8 +145,8 @@ async fn the_lanes_of_a_stream_arrive_intact_by_rdma() {
 async fn migration_survives_a_link_outage() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
     let (source, sink) = (Fake::filled(51), Fake::new());
-    let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
-    let mut attempt = Attempt::new(caller, port, 2);
+    source.start_guest(u64::MAX, 5);
+    let mut attempt = in_real_time(caller, port, 2);
     attempt.send_options.capabilities = Capabilities::REJOIN;
     attempt.send_options.cap = BandwidthCap::new(8 * MIB);
     attempt.send_options.portion_pages = 256;
@@ -157,7 +170,7 @@ async fn migration_survives_a_link_outage() {
 async fn permanent_outage_leaves_the_vm_running() {
     let (caller, port) = ends(Able::Both, SOURCE, DESTINATION).await;
     let (source, sink) = (Fake::filled(52), Fake::new());
-    let mut attempt = Attempt::new(caller, port, 2);
+    let mut attempt = in_real_time(caller, port, 2);
     attempt.send_options.capabilities = Capabilities::NONE;
     attempt.send_options.cap = BandwidthCap::new(8 * MIB);
     let mut status = attempt.source_status.subscribe();
@@ -209,7 +222,7 @@ async fn falls_back_to_tcp() {
         let (caller, port) = ends(able, from, to).await;
         let (source, sink) = (Fake::filled(53), Fake::new());
         let lost = lost.map(Lost::new);
-        let mut attempt = Attempt::new(caller, port, 1);
+        let mut attempt = in_real_time(caller, port, 1);
         attempt.send_options.capabilities = Capabilities::REJOIN;
         let before = packets();
         let outcome = attempt.run(&source, &sink).await;

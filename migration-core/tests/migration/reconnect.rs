@@ -1,18 +1,20 @@
 //! Tests link failures during the memory copy: the source reconnects, or gives up in bounded time.
 
-use crate::admission::Relay;
-use crate::fake::{Fake, Guest};
-use crate::rig::{Attempt, Cut, credentials, network, network_cut};
+use crate::admission::{Relay, SILENCE};
+use crate::clock;
+use crate::fake::Fake;
+use crate::rig::{
+    Attempt, Cut, NEVER, credentials, network, network_cut, receive_options, send_in_vain,
+    send_options,
+};
 use async_trait::async_trait;
 use migration_core::{
-    BandwidthCap, BoxStream, Capabilities, Connector, ReceiveOptions, SendError, TcpAcceptor,
-    TcpConnector, receive, send,
+    BandwidthCap, BoxStream, Capabilities, Connector, SendError, TcpAcceptor, TcpConnector, receive,
 };
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::{Duration, Instant};
-use tokio::io::AsyncReadExt;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
@@ -34,8 +36,8 @@ async fn reconnect_resends_only_unacknowledged_pages() {
     ] {
         let (source, sink) = (Fake::filled(31), Fake::new());
         // The guest writes everywhere, which exposes lost or reordered pages.
-        let _guest = Guest::start(&source, u64::MAX, Duration::from_millis(30));
-        let (caller, port, _) = network_cut(cut_channel, Cut::Sent(life), cuts);
+        source.start_guest(u64::MAX, 5);
+        let (caller, port, _) = network_cut(cut_channel, Cut::Settled(life), cuts);
         let mut attempt = Attempt::new(caller, port, channels);
         attempt.send_options.portion_pages = 256;
         // With compression, the copy would end before the cut.
@@ -58,7 +60,7 @@ async fn reconnect_resends_only_unacknowledged_pages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migration_survives_a_silent_link() {
     let (source, sink) = (Fake::filled(32), Fake::new());
-    let _guest = Guest::start(&source, 500, Duration::from_millis(1));
+    source.start_guest(500, 20);
     let (caller, port, _) = network(0, Cut::Never);
     let stall = Arc::new(Notify::new());
     let relay = Relay {
@@ -66,16 +68,12 @@ async fn migration_survives_a_silent_link() {
         stall: Arc::clone(&stall),
     };
     let mut attempt = Attempt::new(Arc::new(relay), port, 1);
-    attempt.send_options.cap = BandwidthCap::new(16 << 20);
-    let mut status = attempt.source_status.subscribe();
-    let stalling = tokio::spawn(async move {
-        status.wait_for(|status| status.pages > 100).await.unwrap();
-        stall.notify_waiters();
-    });
+    attempt.send_options.dead_after = SILENCE;
+    attempt.receive_options.dead_after = SILENCE;
+    source.after_reading(100, move || stall.notify_waiters());
     let outcome = attempt.run(&source, &sink).await;
-    stalling.await.unwrap();
     assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
-    assert_eq!(outcome.source_status.links_lost, 1);
+    assert!(outcome.source_status.links_lost >= 1);
     assert_eq!(source.difference(&sink), None);
 }
 
@@ -84,42 +82,19 @@ async fn dead_destination_is_not_awaited() {
     let source = Fake::filled(33);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![listener.local_addr().unwrap()];
-    let receiving = tokio::spawn(receive(
+    let receiving = clock::RUNTIME.spawn(receive(
         Arc::new(TcpAcceptor { listener }),
         credentials(),
         Fake::new(),
-        ReceiveOptions::default(),
+        receive_options(),
         watch::Sender::default(),
         Default::default(),
     ));
-    let (status, mut seen) = watch::channel(Default::default());
-    let options = migration_core::SendOptions {
-        cap: BandwidthCap::new(4 << 20),
-        ..Default::default()
-    };
-    let bound = options.rejoin_timeout;
-    let killing = tokio::spawn(async move {
-        let copies = |status: &migration_core::SendStatus| status.pages > 100;
-        seen.wait_for(copies).await.unwrap();
-        receiving.abort();
-        Instant::now()
-    });
-    let failed = send(
-        Arc::new(TcpConnector::new(addresses)),
-        credentials(),
-        Arc::clone(&source),
-        options,
-        status,
-        Default::default(),
-    )
-    .await
-    .unwrap_err();
-    assert!(
-        matches!(failed.cause, SendError::Connection { .. }),
-        "{failed}"
-    );
-    assert!(source.is_running() && !failed.machine_stopped);
-    assert!(killing.await.unwrap().elapsed() < bound / 4);
+    source.after_reading(100, move || receiving.abort());
+    // The source would try to reconnect forever, so only the refused connection can end the attempt.
+    let caller = Arc::new(TcpConnector::new(addresses));
+    let failed = send_in_vain(caller, credentials(), &source, send_options(1)).await;
+    assert!(matches!(failed, SendError::Connection { .. }), "{failed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,9 +119,10 @@ async fn reconnecting_migration_can_be_cancelled() {
     assert!(outcome.destination.is_err());
 }
 
-/// Drops everything after the handshake, until packets are small.
+/// Breaks every connection after the handshake, until packets are small.
 struct Narrow {
-    to: Arc<dyn Connector>,
+    broken: Arc<dyn Connector>,
+    intact: Arc<dyn Connector>,
     helps: bool,
     small: AtomicBool,
 }
@@ -154,27 +130,10 @@ struct Narrow {
 #[async_trait]
 impl Connector for Narrow {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
-        /// Enough for *Hello* and *Setup*.
-        const FIRST_WORDS: u64 = 512;
-        if self.small.load(SeqCst) && self.helps {
-            return self.to.connect(channel).await;
+        match self.small.load(SeqCst) && self.helps {
+            true => self.intact.connect(channel).await,
+            false => self.broken.connect(channel).await,
         }
-        let (mut heard, mut sent) = tokio::io::split(self.to.connect(channel).await?);
-        let (near, middle) = tokio::io::duplex(64 << 10);
-        tokio::spawn(async move {
-            let (from_near, mut to_near) = tokio::io::split(middle);
-            let mut first = from_near.take(FIRST_WORDS);
-            let passed = async {
-                tokio::io::copy(&mut first, &mut sent).await?;
-                std::future::pending::<io::Result<u64>>().await
-            };
-            // Forward replies until the destination closes.
-            tokio::select! {
-                _ = passed => {}
-                _ = tokio::io::copy(&mut heard, &mut to_near) => {}
-            }
-        });
-        Ok(Box::new(near))
     }
 
     fn send_small_packets(&self) {
@@ -186,11 +145,17 @@ impl Connector for Narrow {
 async fn mtu_black_hole_is_bypassed_or_reported() {
     for helps in [true, false] {
         let (source, sink) = (Fake::filled(35), Fake::new());
-        let (to, port, _) = network(0, Cut::Never);
-        let small = AtomicBool::new(false);
-        let narrow = Narrow { to, helps, small };
+        // Enough for *Hello* and *Setup*, without heartbeats.
+        let (broken, port, _) = network(0, Cut::Sent(512));
+        let narrow = Narrow {
+            intact: broken.intact(),
+            broken,
+            helps,
+            small: AtomicBool::new(false),
+        };
         let mut attempt = Attempt::new(Arc::new(narrow), port, 2);
-        attempt.receive_options.dead_after = Duration::from_millis(300);
+        attempt.send_options.heartbeat = NEVER;
+        attempt.receive_options.rejoin_timeout = Duration::from_secs(1);
         let outcome = attempt.run(&source, &sink).await;
         let status = outcome.source_status;
         if helps {

@@ -1,9 +1,10 @@
 //! Tests that recorded streams of earlier levels are still accepted. `tests/levels/N.stream.zst` is one compressed
 //! connection from a level N source.
 
+use crate::clock;
 use crate::fake::Fake;
-use crate::rig::{credentials, network};
-use migration_core::{Connector, ReceiveOptions, receive};
+use crate::rig::{credentials, network, receive_options};
+use migration_core::{Connector, receive};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -17,11 +18,11 @@ async fn streams_of_earlier_levels_are_accepted() {
         let bytes = zstd::decode_all(packed).unwrap();
         let sink = Fake::new();
         let (caller, port, _) = network(1, crate::rig::Cut::Never);
-        let receiving = tokio::spawn(receive(
+        let receiving = clock::RUNTIME.spawn(receive(
             port,
             credentials(),
             Arc::clone(&sink),
-            ReceiveOptions::default(),
+            receive_options(),
             watch::Sender::default(),
             Default::default(),
         ));

@@ -1,11 +1,13 @@
 //! A network in one process whose connections can be cut at an exact byte, and a run of both sides on it.
 
+use crate::clock;
 use crate::fake::Fake;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use host_util::testing::PATIENCE;
 use migration_core::{
     Acceptor, BoxStream, Connector, Credentials, ReceiveError, ReceiveOptions, ReceiveStatus,
-    Received, SendFailed, SendOptions, SendStatus, Sent, Ticket, receive, send,
+    Received, SendError, SendFailed, SendOptions, SendStatus, Sent, Ticket, receive, send,
 };
 use std::io;
 use std::pin::Pin;
@@ -14,8 +16,62 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+
+/// The value of every timeout that is not the subject of a test.
+pub const NEVER: Duration = Duration::from_secs(3600);
+
+/// The time for which a connection is blocked before [`Cut::Settled`] breaks it.
+const SETTLE: Duration = Duration::from_millis(50);
+
+// Kinds of frames.
+pub const ROUND_END: u8 = 5;
+pub const QUIET: u8 = 6;
+pub const FINAL: u8 = 8;
+pub const PACKED: u8 = 10;
+pub const CHANGES: u8 = 12;
+pub const COMPLETE: u8 = 19;
+
+pub fn send_options(channels: u16) -> SendOptions {
+    SendOptions {
+        channels,
+        dead_after: NEVER,
+        setup_timeout: NEVER,
+        stop_timeout: NEVER,
+        final_timeout: NEVER,
+        rejoin_timeout: NEVER,
+        ..SendOptions::default()
+    }
+}
+
+pub fn receive_options() -> ReceiveOptions {
+    ReceiveOptions {
+        source_timeout: NEVER,
+        setup_timeout: NEVER,
+        handshake_timeout: NEVER,
+        dead_after: NEVER,
+        final_timeout: NEVER,
+        rejoin_timeout: NEVER,
+        ..ReceiveOptions::default()
+    }
+}
+
+/// Runs a source that must fail without pausing its VM.
+pub async fn send_in_vain(
+    caller: Arc<dyn Connector>,
+    credentials: Credentials,
+    source: &Arc<Fake>,
+    options: SendOptions,
+) -> SendError {
+    let (status, cancel) = Default::default();
+    let sending = send(caller, credentials, source.clone(), options, status, cancel);
+    let failed = clock::run(sending).await.unwrap_err();
+    assert!(!failed.said_quiet && !failed.machine_stopped && source.is_running());
+    failed.cause
+}
 
 pub fn credentials() -> Credentials {
     Credentials {
@@ -30,6 +86,8 @@ pub enum Cut {
     Never,
     /// After this many bytes from the source; these arrive, and the attempt to write more fails.
     Sent(u64),
+    /// Like `Sent`, but only after the acknowledgements of those bytes have arrived on all channels.
+    Settled(u64),
     /// After this many bytes from the destination; these arrive.
     Heard(u64),
     /// In the destination's first frame of this kind; all before it arrives.
@@ -42,6 +100,7 @@ struct Wire {
     cut: Cut,
     sent: u64,
     heard: u64,
+    settling: Option<JoinHandle<()>>,
     record: Arc<Mutex<Record>>,
 }
 
@@ -50,6 +109,14 @@ struct Wire {
 pub struct Record {
     pub sent: Vec<u8>,
     pub heard: Vec<u8>,
+}
+
+impl Record {
+    /// Counts the whole frames of `kind` that the source has sent.
+    pub fn count_sent(&self, kind: u8) -> usize {
+        let frames = frame_ends(&self.sent);
+        frames.iter().filter(|(it, _)| *it == kind).count()
+    }
 }
 
 fn broken() -> io::Error {
@@ -91,9 +158,13 @@ impl AsyncWrite for Wire {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let left = match self.cut {
-            Cut::Sent(limit) => limit - self.sent,
+            Cut::Sent(limit) | Cut::Settled(limit) => limit - self.sent,
             _ => u64::MAX,
         };
+        if left == 0 && self.inner.is_some() && matches!(self.cut, Cut::Settled(_)) {
+            let settle = || clock::RUNTIME.spawn(async { tokio::time::sleep(SETTLE).await });
+            ready!(Pin::new(self.settling.get_or_insert_with(settle)).poll(cx))?;
+        }
         let Some(inner) = &mut self.inner else {
             return Poll::Ready(Err(broken()));
         };
@@ -135,6 +206,20 @@ pub struct Caller {
     record: Arc<Mutex<Record>>,
 }
 
+impl Caller {
+    /// Returns a caller of the same port that cuts nothing.
+    pub fn intact(&self) -> Arc<Caller> {
+        Arc::new(Caller {
+            to: self.to.clone(),
+            cut_channel: 0,
+            cut: Cut::Never,
+            whole: AtomicU32::new(0),
+            cuts: AtomicU32::new(0),
+            record: Arc::default(),
+        })
+    }
+}
+
 #[async_trait]
 impl Connector for Caller {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
@@ -149,6 +234,7 @@ impl Connector for Caller {
             cut: if cuts { self.cut } else { Cut::Never },
             sent: 0,
             heard: 0,
+            settling: None,
             record: if watched {
                 Arc::clone(&self.record)
             } else {
@@ -160,6 +246,14 @@ impl Connector for Caller {
 
 pub struct Port {
     from: tokio::sync::Mutex<mpsc::Receiver<DuplexStream>>,
+}
+
+impl Port {
+    /// Returns a port, and the queue of its incoming connections.
+    pub fn open() -> (mpsc::Sender<DuplexStream>, Arc<Port>) {
+        let (to, from) = mpsc::channel(16);
+        (to, Arc::new(Port { from: from.into() }))
+    }
 }
 
 #[async_trait]
@@ -184,7 +278,7 @@ pub fn network_cut(
     cut: Cut,
     cuts: u32,
 ) -> (Arc<Caller>, Arc<Port>, Arc<Mutex<Record>>) {
-    let (to, from) = mpsc::channel(16);
+    let (to, port) = Port::open();
     let record = Arc::default();
     let caller = Caller {
         to,
@@ -194,13 +288,7 @@ pub fn network_cut(
         cuts: AtomicU32::new(cuts),
         record: Arc::clone(&record),
     };
-    (
-        Arc::new(caller),
-        Arc::new(Port {
-            from: tokio::sync::Mutex::new(from),
-        }),
-        record,
-    )
+    (Arc::new(caller), port, record)
 }
 
 /// Like `network_cut`, after `whole` intact connections.
@@ -224,6 +312,8 @@ pub struct Outcome {
 }
 
 pub struct Attempt {
+    /// Runs both sides.
+    pub runtime: Handle,
     pub caller: Arc<dyn Connector>,
     pub port: Arc<dyn Acceptor>,
     pub send_options: SendOptions,
@@ -239,11 +329,9 @@ impl Attempt {
         Attempt {
             caller,
             port,
-            send_options: SendOptions {
-                channels,
-                ..SendOptions::default()
-            },
-            receive_options: ReceiveOptions::default(),
+            runtime: clock::RUNTIME.clone(),
+            send_options: send_options(channels),
+            receive_options: receive_options(),
             cancel: CancellationToken::new(),
             cancel_receive: CancellationToken::new(),
             source_status: watch::channel(SendStatus::default()).0,
@@ -268,9 +356,9 @@ impl Attempt {
             self.destination_status.clone(),
             self.cancel_receive,
         );
-        let both = async { tokio::join!(tokio::spawn(sending), tokio::spawn(receiving)) };
-        let bound = Duration::from_secs(60);
-        let (source, destination) = tokio::time::timeout(bound, both)
+        let (sending, receiving) = (self.runtime.spawn(sending), self.runtime.spawn(receiving));
+        let both = futures::future::join(sending, receiving);
+        let (source, destination) = tokio::time::timeout(PATIENCE, both)
             .await
             .expect("an attempt that never ends");
         Outcome {

@@ -1,19 +1,17 @@
 //! Tests migrations and authentication over TLS on real sockets.
 
-use crate::fake::{Fake, Guest};
-use crate::rig::{Attempt, credentials};
+use crate::fake::Fake;
+use crate::rig::{Attempt, credentials, send_in_vain, send_options};
 use migration_core::tls::{ExpectedSource, Fingerprint, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
-    Acceptor, BandwidthCap, BoxStream, Connector, Credentials, SendError, SendOptions, TcpAcceptor,
-    TcpConnector, Ticket, send,
+    Acceptor, BandwidthCap, BoxStream, Connector, Credentials, SendError, TcpAcceptor,
+    TcpConnector, Ticket,
 };
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 /// A destination on a local port, and the identity of its source.
 pub struct Scene {
@@ -60,21 +58,7 @@ impl Scene {
 
 /// Runs an unauthorized attempt, which must fail without pausing its VM.
 async fn fails(caller: Arc<dyn Connector>, credentials: Credentials) -> SendError {
-    let machine = Fake::new();
-    let (status, _) = watch::channel(Default::default());
-    let options = SendOptions::default();
-    let machine_sent = Arc::clone(&machine);
-    let sent = send(
-        caller,
-        credentials,
-        machine_sent,
-        options,
-        status,
-        Default::default(),
-    );
-    let failed = sent.await.unwrap_err();
-    assert!(!failed.said_quiet && !failed.machine_stopped && machine.is_running());
-    failed.cause
+    send_in_vain(caller, credentials, &Fake::new(), send_options(1)).await
 }
 
 /// All that passed one way.
@@ -131,7 +115,7 @@ async fn vm_migrates_intact_over_tls() {
     for channels in [1, 3] {
         let scene = Scene::arranged().await;
         let (source, sink) = (Fake::filled(40 + u64::from(channels)), Fake::new());
-        let _guest = Guest::start(&source, 50, Duration::from_millis(1));
+        source.start_guest(50, 20);
         let outcome = scene.attempt(channels).run(&source, &sink).await;
         assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
         assert!(outcome.destination.is_ok());
@@ -217,10 +201,9 @@ async fn without_a_certificate(address: SocketAddr) -> io::Result<usize> {
 async fn rejected_tls_clients_do_not_disturb() {
     let scene = Arc::new(Scene::arranged().await);
     let (source, sink) = (Fake::filled(60), Fake::new());
-    let _guest = Guest::start(&source, 100, Duration::from_micros(500));
+    source.start_guest(100, 20);
     let mut attempt = scene.attempt(2);
     attempt.send_options.cap = BandwidthCap::new(16 << 20);
-    attempt.send_options.stop_timeout = Duration::from_secs(60);
     let mut status = attempt.source_status.subscribe();
     let asked = Arc::clone(&scene);
     // The destination stops answering when the migration ends, so that must wait for the last stranger.
@@ -351,10 +334,8 @@ async fn idle_connections_do_not_block_the_source() {
         silent.push(TcpStream::connect(scene.address).await.unwrap());
     }
     let (source, sink) = (Fake::filled(80), Fake::new());
-    let mut attempt = scene.attempt(2);
-    // This outlasts the migration, so only evicting the oldest handshakes helps.
-    attempt.receive_options.handshake_timeout = Duration::from_secs(60);
-    let outcome = attempt.run(&source, &sink).await;
+    // No handshake times out, so only evicting the oldest ones helps.
+    let outcome = scene.attempt(2).run(&source, &sink).await;
     assert!(outcome.source.is_ok(), "{:?}", outcome.source.err());
     assert_eq!(source.difference(&sink), None);
 }
