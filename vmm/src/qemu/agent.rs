@@ -124,9 +124,9 @@ pub(super) fn addresses(reply: &Value) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use host_util::testing::PATIENCE;
 
-    const SOON: Duration = Duration::from_secs(20);
+    use super::*;
 
     #[tokio::test]
     async fn stale_and_invalid_replies_are_skipped() {
@@ -142,7 +142,7 @@ mod tests {
             read_reply(&mut far).await.unwrap();
         });
         let answer = Agent::new(near)
-            .ask("guest-fsfreeze-status", json!({}), SOON)
+            .ask("guest-fsfreeze-status", json!({}), PATIENCE)
             .await;
         assert_eq!(answer.unwrap(), "thawed");
     }

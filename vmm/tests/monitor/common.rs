@@ -5,11 +5,10 @@ mod waking;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cluster_model::ids::{LogIndex, Token, VmId};
-use cluster_model::replicated::settings::Settings;
+use host_util::testing::wait_until_blocking;
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};
 use vmm::builtin::accelerator::Accelerator;
@@ -101,19 +100,9 @@ impl Migratable for Counter {
 
 impl Counter {
     /// Waits until the guest has counted beyond `count`.
-    pub fn wait_beyond(&self, count: u64) -> u64 {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
-            let last = self.last.load(Ordering::SeqCst);
-            if last > count {
-                return last;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "the guest does not count beyond {count}"
-            );
-            std::thread::yield_now();
-        }
+    pub fn wait_beyond(&self, count: u64) {
+        let is_beyond = || Ok((self.last.load(Ordering::SeqCst) > count).then_some(()));
+        wait_until_blocking(&format!("the guest counts beyond {count}"), is_beyond).unwrap();
     }
 }
 
@@ -213,25 +202,14 @@ fn build(vcpus: u32, program: Option<Program>) -> Counting {
     }
 }
 
-/// Returns the delay between a deadline (CLOCK_BOOTTIME) and the guest's stop (CLOCK_MONOTONIC).
-pub fn late(stopped_ns: u64, deadline_ns: u64) -> Duration {
-    let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
-    Duration::from_nanos((stopped_ns + apart_ns).saturating_sub(deadline_ns))
-}
-
-/// The longest acceptable delay of a freeze: the smallest lease margin used in practice.
-pub fn margin() -> Duration {
-    Duration::from_millis(Settings::fast().margin_ms().into())
-}
-
-/// A permit for the next `lease`.
-pub fn permit(lease: Duration) -> RunPermit {
+/// A permit that no test outlives. A test ends the lease by shortening it, once the guest is in the wanted state.
+pub fn permit() -> RunPermit {
     let now = clock::boottime_ns();
     let offered = Offered {
         vm: VmId(1),
         token: Token(5),
         log_index: LogIndex(1),
-        deadline_ns: now + lease.as_nanos() as u64,
+        deadline_ns: now + process::LEASE.as_nanos() as u64,
         nonce: 3,
         session: 0,
     };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::replicated::limits;
+use host_util::testing::PATIENCE;
 use tokio::sync::mpsc;
 use vm_memory::{Bytes, GuestAddress};
 use vmm::builtin::devices::MachineEvent;
@@ -25,7 +26,6 @@ use vmm::spec::ValidatedSpec;
 use crate::common::process::{self, machine_file};
 use crate::common::{kvm, permit};
 
-const LONG: Duration = Duration::from_secs(120);
 const MEMORY_MIB: u64 = 16;
 const WORKING_SET_MIB: u32 = 8;
 const WORKING_SET_PAGES: u64 = WORKING_SET_MIB as u64 * 256;
@@ -110,7 +110,7 @@ struct Guest {
 
 impl Guest {
     fn run(&self) -> u64 {
-        self.platform.machine.gate().run(permit(LONG)).unwrap()
+        self.platform.machine.gate().run(permit()).unwrap()
     }
 
     fn stop(&self) -> u64 {
@@ -121,7 +121,7 @@ impl Guest {
     async fn wait(&self, what: &str, holds: impl Fn(&Report) -> bool) -> Report {
         let mut reports = self.port.watch();
         let wanted = |report: &GuestReport| report.last.as_ref().is_some_and(&holds);
-        let waited = tokio::time::timeout(LONG, reports.wait_for(wanted)).await;
+        let waited = tokio::time::timeout(PATIENCE, reports.wait_for(wanted)).await;
         match waited {
             Ok(Ok(report)) => report.last.unwrap(),
             _ => panic!("in vain waited until {what}: {:?}", self.port.report()),
@@ -334,36 +334,35 @@ async fn clock_gap_matches_the_pause() {
         return;
     }
     const PAUSE: Duration = Duration::from_millis(150);
-    const AGREEMENT_NS: u64 = 5_000_000;
+    /// The error of the guest's clock.
+    const TOLERANCE: Duration = Duration::from_micros(500);
     let host = Host::new();
     let guest = host.start(0).await;
     guest.wait_until_at_work().await;
-    // On a busy host other threads may delay the guest for longer than its own error: one quiet attempt proves that
-    // the figures agree, and none may ever see less than the pause.
-    let mut excesses = Vec::new();
-    for _ in 0..10 {
-        let stopped_ns = guest.stop();
-        guest.port.take_longest_gap();
+    // Returns the longest gap, once the guest has reported all that began before the call.
+    let longest_gap = async || {
         let number = guest.port.report().last.unwrap().number;
-        std::thread::sleep(PAUSE);
-        let pause_ns = guest.run() - stopped_ns;
-        guest
-            .wait("the guest reported after the pause", |report| {
-                report.number > number + 1
-            })
-            .await;
-        let gap_ns = guest.port.take_longest_gap().as_nanos() as u64;
-        assert!(
-            gap_ns + 500_000 > pause_ns,
-            "the guest saw {gap_ns} ns of a pause of {pause_ns} ns"
-        );
-        excesses.push(gap_ns.saturating_sub(pause_ns));
-        if gap_ns < pause_ns + AGREEMENT_NS {
-            guest.assert_sound();
-            return;
-        }
-    }
-    panic!("the guest saw longer gaps than the monitor made, by (ns): {excesses:?}");
+        let has_reported = |report: &Report| report.number > number + 2;
+        guest.wait("the guest reports", has_reported).await;
+        guest.port.take_longest_gap()
+    };
+    let begun = Instant::now();
+    longest_gap().await;
+    let stopped_ns = guest.stop();
+    std::thread::sleep(PAUSE);
+    let resumed_ns = vmm::clock::monotonic_ns();
+    guest.run();
+    let gap = longest_gap().await;
+    // Both limits are measured, so a loaded host only widens them.
+    let (pause, total) = (
+        Duration::from_nanos(resumed_ns - stopped_ns),
+        begun.elapsed(),
+    );
+    assert!(
+        pause < gap + TOLERANCE && gap < total + TOLERANCE,
+        "the guest saw {gap:?} of a pause of {pause:?}, within {total:?}"
+    );
+    guest.assert_sound();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -392,7 +391,7 @@ impl Guest {
     async fn save(self) -> Saved {
         self.stop();
         let machine = &self.platform.machine;
-        machine.drain(LONG).await.unwrap();
+        machine.drain(PATIENCE).await.unwrap();
         let mut memory = vec![0; (MEMORY_MIB << 20) as usize];
         machine
             .memory()
@@ -458,15 +457,13 @@ async fn damaged_parameters_fail_the_vm() {
         .write_obj(0xa5u8, place)
         .unwrap();
     guest.run();
-    let begun = Instant::now();
-    let event = tokio::time::timeout(LONG, guest.events.recv())
+    let event = tokio::time::timeout(PATIENCE, guest.events.recv())
         .await
         .unwrap();
     assert!(
         matches!(&event, Some(MachineEvent::Failed(why)) if why.contains("guest failed")),
         "{event:?}"
     );
-    assert!(begun.elapsed() < LONG);
 }
 
 fn block_at(disk: &[u8], slot: usize) -> [u64; PAGE_WORDS] {

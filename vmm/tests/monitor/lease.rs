@@ -2,12 +2,36 @@
 
 use std::time::Duration;
 
-use proto::monitor::{Phase, QuitRequest, RunPermit, StopRequest};
+use host_util::testing::wait_until;
+use proto::monitor::{MonitorStatus, Phase, QuitRequest, RunPermit, StopRequest};
 use tonic::Code;
 use vmm::clock;
 
 use crate::common::process::{LEASE, Process, machine_file};
-use crate::common::{late, margin};
+
+/// The rest of a lease that a test has shortened. Nothing has to happen within it.
+const SHORT: Duration = Duration::from_millis(200);
+
+/// Asserts that the guest has not been entered since the deadline.
+fn assert_obeyed(monitor: &Process, deadline_ns: u64) {
+    let last = *monitor.run_intervals().last().unwrap();
+    let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
+    let late_ns = (last.entered_ns + apart_ns).saturating_sub(deadline_ns);
+    // The two clocks are read one after the other.
+    assert!(
+        late_ns < 1_000_000,
+        "entered {late_ns} ns after the deadline"
+    );
+}
+
+/// Waits until the guest has made more steps.
+async fn works_on(monitor: &mut Process) -> MonitorStatus {
+    let steps = |status: &MonitorStatus| status.guest.as_ref().map_or(0, |guest| guest.steps);
+    let before = steps(&monitor.status().await);
+    let status = monitor.wait("working", |it| steps(it) > before + 10).await;
+    assert_eq!(status.guest.as_ref().unwrap().error, "");
+    status
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_permits_are_refused() {
@@ -64,7 +88,7 @@ async fn rekey_freezes_a_running_vm() {
     let file = machine_file(directory.path(), 64, 20, 8);
     let mut monitor = Process::start(directory.path(), "s", &file, "").await;
     monitor.run(5, LEASE).await.unwrap();
-    let worked = |status: &proto::monitor::MonitorStatus, steps: u64| {
+    let worked = |status: &MonitorStatus, steps: u64| {
         status
             .guest
             .as_ref()
@@ -107,10 +131,7 @@ async fn old_incarnation_cannot_move_the_deadline() {
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert_eq!(monitor.status().await.lease_deadline_ns, short);
     // The monitor freezes the VM at the shortened deadline on its own.
-    monitor
-        .shorten(8, Duration::from_millis(300))
-        .await
-        .unwrap();
+    monitor.shorten(8, SHORT).await.unwrap();
     monitor.wait_phase(Phase::Frozen).await;
 }
 
@@ -119,31 +140,37 @@ async fn lapsed_lease_is_not_thawed_by_extension() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 32, 10, 8);
     let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    monitor.run(5, Duration::from_millis(800)).await.unwrap();
-    assert_eq!(
-        monitor
-            .extend(5, Duration::from_millis(1500))
-            .await
-            .unwrap(),
-        Phase::Running
-    );
+    monitor.run(5, LEASE).await.unwrap();
+    assert_eq!(monitor.extend(5, LEASE).await.unwrap(), Phase::Running);
+    works_on(&mut monitor).await;
+    monitor.shorten(0, SHORT).await.unwrap();
     let status = monitor.wait_phase(Phase::Frozen).await;
-    let left_ns = monitor.run_intervals().last().unwrap().left_ns;
-    let late = late(left_ns, status.lease_deadline_ns);
-    assert!(late < margin(), "frozen {late:?} after its deadline");
     assert_eq!(monitor.extend(5, LEASE).await.unwrap(), Phase::Frozen);
-    let steps = monitor.status().await.guest.unwrap().steps;
     assert_eq!(
         monitor.extend(4, LEASE).await.unwrap_err().code(),
         Code::PermissionDenied
     );
+    assert_obeyed(&monitor, status.lease_deadline_ns);
     monitor.run(5, LEASE).await.unwrap();
-    let status = monitor
-        .wait("going on", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > steps + 10)
-        })
-        .await;
-    assert_eq!(status.guest.unwrap().error, "");
+    works_on(&mut monitor).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewed_lease_does_not_lapse() {
+    let directory = tempfile::tempdir().unwrap();
+    let shifts = directory.path().join("clock");
+    host_util::clock::write_shifts(&shifts, 0, 0).unwrap();
+    let file = machine_file(directory.path(), 32, 10, 0);
+    let environment = [(host_util::clock::VARIABLE, shifts.to_str().unwrap())];
+    let mut monitor = Process::start_with(directory.path(), "a", &file, &environment).await;
+    monitor.run(5, LEASE).await.unwrap();
+    monitor.extend(5, 3 * LEASE).await.unwrap();
+    host_util::clock::write_shifts(&shifts, (2 * LEASE).as_nanos() as i64, 0).unwrap();
+    let status = works_on(&mut monitor).await;
+    assert_eq!(
+        (status.phase(), status.lease_expirations),
+        (Phase::Running, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,37 +178,20 @@ async fn stalled_monitor_obeys_its_deadline() {
     let directory = tempfile::tempdir().unwrap();
     let file = machine_file(directory.path(), 32, 10, 8);
     let mut monitor = Process::start(directory.path(), "a", &file, "").await;
-    for round in 0..10 {
-        let before = monitor.run_intervals().len();
-        monitor.run(5, Duration::from_millis(500)).await.unwrap();
-        while monitor.run_intervals().len() == before {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+    for _ in 0..10 {
+        monitor.run(5, LEASE).await.unwrap();
+        works_on(&mut monitor).await;
+        monitor.shorten(0, SHORT).await.unwrap();
         let deadline_ns = monitor.status().await.lease_deadline_ns;
         monitor.signal(nix::sys::signal::Signal::SIGSTOP);
-        while clock::boottime_ns() < deadline_ns + 50_000_000 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let has_passed = async || Ok(clock::boottime_ns().checked_sub(deadline_ns + 50_000_000));
+        wait_until("the deadline passes", has_passed).await.unwrap();
         monitor.signal(nix::sys::signal::Signal::SIGCONT);
         monitor.wait_phase(Phase::Frozen).await;
-        let last = *monitor.run_intervals().last().unwrap();
-        let apart_ns = clock::boottime_ns().saturating_sub(clock::monotonic_ns());
-        // Two clocks are read one after the other here.
-        let allowed_ns = deadline_ns + 1_000_000;
-        assert!(
-            last.entered_ns + apart_ns < allowed_ns,
-            "round {round}: entered {} us after its deadline",
-            (last.entered_ns + apart_ns - deadline_ns) / 1_000
-        );
+        assert_obeyed(&monitor, deadline_ns);
     }
     monitor.run(5, LEASE).await.unwrap();
-    let steps = monitor.status().await.guest.unwrap().steps;
-    let status = monitor
-        .wait("going on", |status| {
-            status.guest.as_ref().is_some_and(|g| g.steps > steps + 10)
-        })
-        .await;
-    assert_eq!(status.guest.unwrap().error, "");
+    works_on(&mut monitor).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,10 +204,8 @@ async fn freeze_follows_a_shifted_host_clock() {
     let environment = [(host_util::clock::VARIABLE, shifts.to_str().unwrap())];
     let mut monitor = Process::start_with(directory.path(), "a", &file, &environment).await;
     // A timer on the kernel's clock alone would be five minutes late.
-    monitor
-        .run(5, AHEAD + Duration::from_millis(500))
-        .await
-        .unwrap();
+    monitor.run(5, AHEAD + LEASE).await.unwrap();
+    monitor.shorten(0, AHEAD + SHORT).await.unwrap();
     monitor.wait_phase(Phase::Frozen).await;
     // And the clock may step under a timer that is set.
     monitor.run(5, AHEAD + LEASE).await.unwrap();
@@ -211,9 +219,7 @@ async fn stop_and_quit_need_the_current_token() {
     let file = machine_file(directory.path(), 32, 10, 8);
     let mut monitor = Process::start(directory.path(), "a", &file, "").await;
     monitor.run(5, LEASE).await.unwrap();
-    let wanted = |status: &proto::monitor::MonitorStatus| {
-        status.guest.as_ref().is_some_and(|g| g.flushed > 8)
-    };
+    let wanted = |status: &MonitorStatus| status.guest.as_ref().is_some_and(|g| g.flushed > 8);
     monitor.wait("flushing", wanted).await;
     assert_eq!(
         monitor

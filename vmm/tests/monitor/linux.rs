@@ -1,8 +1,9 @@
 //! Linux on the built-in VMM: it boots to user space, and survives migrations.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use host_util::testing::{PATIENCE, wait_until};
 use proto::monitor::{ConsoleInput, ConsoleOutput, Phase};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -11,9 +12,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::common::kvm;
 use crate::common::process::{LEASE, Process, incoming, machine_file};
-
-/// The emulated kernel mode of a software KVM takes seconds to boot, a minute under load.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Migrations before a merge and in the long tier. A dirty log that misses device writes corrupts about every third.
 const MIGRATIONS: [u64; 2] = [4, 8];
@@ -98,7 +96,7 @@ impl Terminal {
             if let Some(at) = self.text[seen..].find(wanted) {
                 return seen + at + wanted.len();
             }
-            let left = BOOT_TIMEOUT.saturating_sub(begun.elapsed());
+            let left = PATIENCE.saturating_sub(begun.elapsed());
             match tokio::time::timeout(left, self.output.next()).await {
                 Ok(Some(Ok(output))) => self.text.push_str(&String::from_utf8_lossy(&output.data)),
                 other => panic!("no `{wanted}` ({other:?}) in:\n{}", self.text),
@@ -147,24 +145,21 @@ async fn worker(terminal: &mut Terminal, asked: &mut u32) -> (u64, u64, u64) {
 
 /// Waits until the worker has written blocks beyond `beyond`, without an error.
 async fn works(terminal: &mut Terminal, asked: &mut u32, beyond: u64) -> u64 {
-    let begun = Instant::now();
-    loop {
+    let written = wait_until("the worker writes blocks", async || {
         let (rounds, errors, block) = worker(terminal, asked).await;
         assert_eq!(
             errors, 0,
             "after {rounds} rounds and {block} blocks:\n{}",
             terminal.text
         );
-        if block > beyond {
-            return block;
-        }
-        assert!(
-            begun.elapsed() < BOOT_TIMEOUT,
+        anyhow::ensure!(
+            block > beyond,
             "no block beyond {beyond}:\n{}",
             terminal.text
         );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+        Ok(Some(block))
+    });
+    written.await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,10 +240,7 @@ async fn reboots_and_switches_itself_off(process: &mut Process) {
     let mut terminal = Terminal::open(process).await;
     terminal.type_line("busybox reboot -f").await;
     let begun = Instant::now();
-    while process.status().await.reboots == 0 {
-        assert!(begun.elapsed() < BOOT_TIMEOUT, "{}", terminal.text);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    process.wait("rebooted", |status| status.reboots > 0).await;
     println!("rebooting after {:.2} s", begun.elapsed().as_secs_f64());
     // The buffer still has old prompts. The ready message appears once per boot, so this monitor has not seen it yet.
     let seen = terminal.wait_for("baton guest ready", 0).await;

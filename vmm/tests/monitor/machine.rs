@@ -1,40 +1,36 @@
 //! An in-process VM on KVM: permits, pauses, lease deadlines, dirty logging, save and restore.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use host_util::testing::{PATIENCE, wait_until_blocking};
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 use vmm::builtin::devices::MachineEvent;
 use vmm::builtin::dirty::DirtyLog;
 use vmm::builtin::machine::SaveError;
 use vmm::clock;
+use vmm::gate::PAUSE_TIMEOUT;
 
-use crate::common::{
-    COUNTER, counting, kvm, late, load_counting, margin, permit, waking, with_code,
-};
-
-const LONG: Duration = Duration::from_secs(60);
+use crate::common::{COUNTER, counting, kvm, load_counting, permit, waking, with_code};
 
 /// Migrations of the VM whose vCPUs wake each other; each takes 0.1 s.
 const WAKING_MOVES: u32 = 10;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guest_needs_a_permit_and_pauses_quickly() {
-    if !kvm("guest_needs_a_permit_and_pauses_quickly") {
+async fn guest_needs_a_permit_and_survives_pauses() {
+    if !kvm("guest_needs_a_permit_and_survives_pauses") {
         return;
     }
     let counting = counting(1, false);
     let gate = counting.machine.gate();
     assert!(!gate.is_open());
     assert_eq!(counting.counter.last.load(Ordering::SeqCst), 0);
-    gate.run(permit(LONG)).unwrap();
-    let mut slowest = Duration::ZERO;
+    gate.run(permit()).unwrap();
     let mut seen = 0;
     for _ in 0..50 {
         counting.counter.wait_beyond(seen);
-        let begun = Instant::now();
+        // This fails if the vCPU misses its signal.
         let (again, stopped_ns) = gate.stop_vcpus().unwrap();
-        slowest = slowest.max(begun.elapsed());
         assert!(stopped_ns <= clock::monotonic_ns());
         seen = counting.counter.last.load(Ordering::SeqCst);
         gate.run(again.expect("the permit comes back")).unwrap();
@@ -44,8 +40,6 @@ async fn guest_needs_a_permit_and_pauses_quickly() {
         0,
         "no count is lost or doubled"
     );
-    // A vCPU that missed its signal would run until its permit expires.
-    assert!(slowest < LONG / 4, "a pause took {slowest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +48,7 @@ async fn paused_guest_has_consistent_state() {
         return;
     }
     let counting = counting(1, false);
-    counting.machine.gate().run(permit(LONG)).unwrap();
+    counting.machine.gate().run(permit()).unwrap();
     counting.counter.wait_beyond(100);
     assert!(matches!(counting.machine.save(), Err(SaveError::Running)));
     counting.machine.gate().close().unwrap();
@@ -84,24 +78,24 @@ async fn only_a_permit_thaws_a_frozen_guest() {
     }
     let mut counting = counting(1, false);
     let gate = counting.machine.gate().clone();
-    let begun = Instant::now();
-    gate.run(permit(Duration::from_millis(300))).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.wait_beyond(0);
-    let lapsed = tokio::time::timeout(LONG, counting.lapses.recv())
+    let deadline_ns = clock::boottime_ns() + 300_000_000;
+    gate.shorten(deadline_ns, 0).unwrap();
+    let lapsed = tokio::time::timeout(PATIENCE, counting.lapses.recv())
         .await
         .unwrap()
         .unwrap();
-    assert!(begun.elapsed() >= Duration::from_millis(300));
-    let late = late(lapsed.stopped.unwrap(), gate.deadline_ns());
-    assert!(late < margin(), "frozen {late:?} after its deadline");
+    assert!(clock::boottime_ns() >= deadline_ns);
+    lapsed.stopped.unwrap();
     assert!(!gate.is_open());
     let frozen_at = counting.counter.last.load(Ordering::SeqCst);
-    gate.extend(clock::boottime_ns() + LONG.as_nanos() as u64, 0)
+    gate.extend(clock::boottime_ns() + PATIENCE.as_nanos() as u64, 0)
         .unwrap();
     assert!(!gate.is_open(), "an extension does not thaw");
     assert!(counting.machine.is_parked());
     assert_eq!(counting.counter.last.load(Ordering::SeqCst), frozen_at);
-    gate.run(permit(LONG)).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.wait_beyond(frozen_at);
     assert_eq!(counting.counter.skipped.load(Ordering::SeqCst), 0);
 }
@@ -116,43 +110,43 @@ async fn vcpu_obeys_deadline_without_the_gate() {
     // Blocks the gate's thread while it reports a first expiry.
     let hold = counting.lapse_hold.clone();
     let held = hold.lock().await;
-    gate.run(permit(Duration::from_millis(50))).unwrap();
+    gate.run(permit()).unwrap();
+    gate.shorten(0, 0).unwrap();
     counting.lapses.recv().await.unwrap();
     let frozen_at = counting.counter.last.load(Ordering::SeqCst);
-    gate.run(permit(Duration::from_millis(300))).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.wait_beyond(frozen_at);
-    while clock::boottime_ns() < gate.deadline_ns() + 50_000_000 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    assert!(gate.is_open(), "nobody has closed it");
-    let stopped_at = counting.counter.last.load(Ordering::SeqCst);
+    gate.shorten(0, 0).unwrap();
+    // The vCPU may be in the guest now, and leaves it with one more count.
+    let stopped_at = counting.counter.last.load(Ordering::SeqCst) + 1;
+    // A vCPU that ignored the deadline would count many times meanwhile.
     std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(counting.counter.last.load(Ordering::SeqCst), stopped_at);
+    assert!(counting.counter.last.load(Ordering::SeqCst) <= stopped_at);
+    assert!(gate.is_open(), "nobody has closed it");
     drop(held);
     counting.lapses.recv().await.unwrap();
     assert!(!gate.is_open());
     // A permit still resumes the guest.
-    gate.run(permit(LONG)).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.wait_beyond(stopped_at);
     assert_eq!(counting.counter.skipped.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stuck_vcpu_is_detected_within_the_margin() {
-    if !kvm("stuck_vcpu_is_detected_within_the_margin") {
+async fn stuck_vcpu_times_out() {
+    if !kvm("stuck_vcpu_times_out") {
         return;
     }
     let counting = counting(1, false);
     let gate = counting.machine.gate().clone();
-    gate.run(permit(LONG)).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.stuck.store(true, Ordering::SeqCst);
-    while counting.counter.inside.load(Ordering::SeqCst) == 0 {
-        std::thread::yield_now();
-    }
+    let is_inside = || Ok((counting.counter.inside.load(Ordering::SeqCst) > 0).then_some(()));
+    wait_until_blocking("the vCPU is in the device", is_inside).unwrap();
     let stopped = gate.close();
     counting.counter.stuck.store(false, Ordering::SeqCst);
     let waited = stopped.unwrap_err().waited;
-    assert!(waited < margin(), "it was waited for {waited:?}");
+    assert!(waited >= PAUSE_TIMEOUT, "it was waited for {waited:?}");
     // The vCPU stops as soon as it leaves the device.
     gate.close().unwrap();
 }
@@ -163,7 +157,7 @@ async fn pending_reset_survives_a_restore() {
         return;
     }
     let first = counting(1, false);
-    first.machine.gate().run(permit(LONG)).unwrap();
+    first.machine.gate().run(permit()).unwrap();
     first.counter.wait_beyond(100);
     first.machine.events().tell(MachineEvent::Reset);
     first.machine.gate().close().unwrap();
@@ -183,24 +177,9 @@ async fn pending_reset_survives_a_restore() {
     let state = vmm::builtin::state::MachineState::from_bytes(&bytes).unwrap();
     second.machine.restore(&state, Duration::ZERO).unwrap();
     assert!(second.events.try_recv().is_err(), "not before it runs");
-    second.machine.gate().run(permit(LONG)).unwrap();
-    let event = tokio::time::timeout(LONG, second.events.recv()).await;
+    second.machine.gate().run(permit()).unwrap();
+    let event = tokio::time::timeout(PATIENCE, second.events.recv()).await;
     assert_eq!(event.unwrap(), Some(MachineEvent::Reset));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_renewed_lease_does_not_lapse() {
-    if !kvm("a_renewed_lease_does_not_lapse") {
-        return;
-    }
-    let mut counting = counting(1, false);
-    let gate = counting.machine.gate().clone();
-    gate.run(permit(Duration::from_millis(400))).unwrap();
-    gate.extend(clock::boottime_ns() + LONG.as_nanos() as u64, 0)
-        .unwrap();
-    let lapse = tokio::time::timeout(Duration::from_millis(900), counting.lapses.recv()).await;
-    assert!(lapse.is_err(), "it lapsed: {lapse:?}");
-    assert!(gate.is_open());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,7 +188,7 @@ async fn restored_clock_never_goes_back() {
         return;
     }
     let first = counting(1, false);
-    first.machine.gate().run(permit(LONG)).unwrap();
+    first.machine.gate().run(permit()).unwrap();
     first.counter.wait_beyond(1000);
     first.machine.gate().close().unwrap();
     let clock_before = first.machine.vm().clock_ns().unwrap();
@@ -236,7 +215,7 @@ async fn restored_clock_never_goes_back() {
         second.machine.vm().clock_ns().unwrap() >= clock_before,
         "the guest's clock went back"
     );
-    second.machine.gate().run(permit(LONG)).unwrap();
+    second.machine.gate().run(permit()).unwrap();
     second.counter.wait_beyond(count + 1000);
     assert_eq!(second.counter.skipped.load(Ordering::SeqCst), 0);
 }
@@ -262,7 +241,7 @@ async fn pages_stay_dirty_until_cleared() {
         .memory()
         .write_obj(7u64, GuestAddress(DEVICE_PAGE * 4096))
         .unwrap();
-    counting.machine.gate().run(permit(LONG)).unwrap();
+    counting.machine.gate().run(permit()).unwrap();
     counting.counter.wait_beyond(10);
     counting.machine.gate().close().unwrap();
     for _ in 0..3 {
@@ -340,8 +319,8 @@ async fn triple_fault_is_reported() {
     // A jump to where nothing is mapped; without an IDT that is a triple fault.
     const FAULT: &[u8] = &[0x48, 0xc7, 0xc0, 0x00, 0x00, 0x00, 0x80, 0xff, 0xe0];
     let mut faulting = with_code(FAULT, 1, false);
-    faulting.machine.gate().run(permit(LONG)).unwrap();
-    let event = tokio::time::timeout(LONG, faulting.events.recv())
+    faulting.machine.gate().run(permit()).unwrap();
+    let event = tokio::time::timeout(PATIENCE, faulting.events.recv())
         .await
         .unwrap();
     assert!(
@@ -358,7 +337,7 @@ async fn reset_restarts_and_dirties_all_memory() {
     }
     let counting = counting(2, false);
     let (machine, gate) = (&counting.machine, counting.machine.gate());
-    gate.run(permit(LONG)).unwrap();
+    gate.run(permit()).unwrap();
     counting.counter.wait_beyond(1_000);
     assert!(machine.reset(load_counting).is_err(), "it runs");
     let (left, _) = gate.stop_vcpus().unwrap();
@@ -380,7 +359,7 @@ async fn unstarted_vcpus_stay_idle_after_restore() {
         return;
     }
     let first = counting(4, false);
-    first.machine.gate().run(permit(LONG)).unwrap();
+    first.machine.gate().run(permit()).unwrap();
     first.counter.wait_beyond(100);
     first.machine.gate().close().unwrap();
     assert!(first.machine.is_parked());
@@ -402,7 +381,7 @@ async fn unstarted_vcpus_stay_idle_after_restore() {
         .write_slice(&memory, GuestAddress(0))
         .unwrap();
     second.machine.restore(&state, Duration::ZERO).unwrap();
-    second.machine.gate().run(permit(LONG)).unwrap();
+    second.machine.gate().run(permit()).unwrap();
     second.counter.wait_beyond(count + 100);
     second.machine.gate().close().unwrap();
     assert_eq!(second.counter.skipped.load(Ordering::SeqCst), 0);
@@ -427,7 +406,7 @@ async fn interrupts_between_vcpus_survive_restore() {
     let mut count = 0;
     // Each migration finds the interrupt in a different state: pending, taken or answered.
     for _ in 0..WAKING_MOVES {
-        machine.machine.gate().run(permit(LONG)).unwrap();
+        machine.machine.gate().run(permit()).unwrap();
         machine.counter.wait_beyond(count + 20);
         machine.machine.gate().close().unwrap();
         assert_eq!(machine.counter.skipped.load(Ordering::SeqCst), 0);

@@ -1,6 +1,8 @@
 //! Migrates the self-checking guest between monitor processes, with and without failures.
 
-use proto::monitor::{CancelMigrationRequest, MigrationOptions, MonitorStatus, Phase};
+use proto::monitor::{
+    CancelMigrationRequest, LimitMigrationRequest, MigrationOptions, MonitorStatus, Phase,
+};
 use tonic::Code;
 
 use crate::common::process::{LEASE, Process, incoming, machine_file};
@@ -76,10 +78,11 @@ async fn guest_faster_than_the_link_is_throttled() {
     let file = machine_file(directory.path(), 32, u32::MAX, 0);
     let mut source = Process::start(directory.path(), "s", &file, "").await;
     source.options = MigrationOptions {
-        bandwidth_max_bytes_s: 64 << 20,
+        // Even a guest that gets little CPU time is faster than this.
+        bandwidth_max_bytes_s: 8 << 20,
         downtime_max_ms: 200,
         slow_max_percent: 95,
-        // For hosts so quick that a twentieth of their speed is too much.
+        // For hosts on which the guest outruns even the unlimited link.
         stop_max_ms: 60_000,
         ..Default::default()
     };
@@ -95,6 +98,16 @@ async fn guest_faster_than_the_link_is_throttled() {
     source.wait("working", works(50)).await;
     let mut destination = Process::start(directory.path(), "d", &incoming(&file, 1, 6), "").await;
     source.send_to(1, &mut destination).await.unwrap();
+    let is_slowed = |status: &MonitorStatus| {
+        let migration = status.migration.as_ref();
+        migration.is_some_and(|it| it.slowed_percent > 0)
+    };
+    source.wait("throttled", is_slowed).await;
+    let unlimited = LimitMigrationRequest {
+        migration_id: 1,
+        bandwidth_max_bytes_s: 0,
+    };
+    source.client.limit_migration(unlimited).await.unwrap();
     destination.wait_phase(Phase::Complete).await;
     let left = source.wait_phase(Phase::Quiet).await;
     let migration = left.migration.unwrap();

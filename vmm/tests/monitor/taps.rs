@@ -2,8 +2,8 @@
 
 use std::io::{self, Read, Write};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
+use host_util::testing::{wait_until, wait_until_blocking};
 use nix::sched::{CloneFlags, unshare};
 use vmm::builtin::devices::virtio::net::announce::{MacAddress, rarp};
 use vmm::tap::{PluggedTap, Tap, TapError};
@@ -43,26 +43,27 @@ fn run(command: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+fn wait_for_forwarding(ports: usize) {
+    let forwarding = || run("bridge link").matches("state forwarding").count();
+    let all_forward = || Ok((forwarding() >= ports).then_some(()));
+    wait_until_blocking("the ports forward", all_forward).unwrap();
+}
+
 /// Announces `mac` from `tap` until the bridge sends frames for it to `port`: a port whose carrier has just come
 /// is not forwarding yet.
 async fn move_to(mac: MacAddress, tap: &Tap, port: &str) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
+    let moved = wait_until("the bridge learns the address", async || {
         tap.write(&rarp(mac)).await.unwrap();
         let table = run("bridge fdb show br br0");
         let entry = table
             .lines()
             .find(|line| line.starts_with(&mac.to_string()))
             .unwrap_or_default();
-        if entry.contains(&format!("dev {port} ")) {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "{mac} is not at {port} but at {entry:?}"
-        );
-        std::thread::yield_now();
-    }
+        let is_there = entry.contains(&format!("dev {port} "));
+        anyhow::ensure!(is_there, "{mac} is not at {port} but at {entry:?}");
+        Ok(Some(()))
+    });
+    moved.await.unwrap();
 }
 
 #[test]
@@ -79,11 +80,8 @@ fn an_announcement_moves_the_bridges_entry() {
             let source = Tap::new(PluggedTap::open("tap-s", "br0", None).unwrap()).unwrap();
             let destination = Tap::new(PluggedTap::open("tap-d", "br0", None).unwrap()).unwrap();
             // The kernel processes lost carriers once a second.
-            let deadline = Instant::now() + Duration::from_secs(10);
-            while !run("ip -br link show tap-s").contains("NO-CARRIER") {
-                assert!(Instant::now() < deadline, "its link is down at first");
-                std::thread::yield_now();
-            }
+            let is_down = || Ok(run("ip -br link show tap-s").find("NO-CARRIER"));
+            wait_until_blocking("the link is down at first", is_down).unwrap();
             source.set_link(true).unwrap();
             destination.set_link(true).unwrap();
             for (tap, port) in [
@@ -187,10 +185,7 @@ fn tap_is_isolated_in_its_vlan() {
         for tap in &taps {
             tap.set_link(true).unwrap();
         }
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while run("bridge link").matches("state forwarding").count() < taps.len() {
-            assert!(Instant::now() < deadline, "the ports do not forward");
-        }
+        wait_for_forwarding(taps.len());
         let [own, _, _, uplink] = &taps;
         let (plain, tagged) = (|| Some(broadcast(None)), || Some(broadcast(Some(30))));
         for (from, tag, expected) in [
@@ -252,10 +247,7 @@ fn trunk_carries_only_its_vlans() {
         for tap in &taps {
             tap.set_link(true).unwrap();
         }
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while run("bridge link").matches("state forwarding").count() < taps.len() {
-            assert!(Instant::now() < deadline, "the ports do not forward");
-        }
+        wait_for_forwarding(taps.len());
         let [own, five, thirty, forty] = &taps;
         let (plain, tagged) = (|| Some(broadcast(None)), || Some(broadcast(Some(30))));
         for (from, tag, expected) in [

@@ -3,13 +3,15 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use host_util::testing::wait_until;
 use tokio::sync::mpsc;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::{
     BusDevice, DeviceContext, ExitContext, InterruptController, MachineEvent, MachineEvents,
-    NotifyRegistry, WakeHub,
+    NotifyRegistry, WaitOutcome, WakeHub,
 };
 use crate::builtin::memory;
 
@@ -87,6 +89,11 @@ impl Bench {
         );
     }
 
+    /// Returns the outcome of a wait that does not block.
+    pub(crate) fn try_wait(&self) -> WaitOutcome {
+        ExitContext::new(0, &self.context.wake, &self.seen).wait(Duration::ZERO)
+    }
+
     /// The guest reads one byte from a device.
     pub(crate) fn read_byte(&self, device: &dyn BusDevice, offset: u64) -> u8 {
         let mut data = [0xff];
@@ -99,16 +106,9 @@ impl Bench {
     }
 }
 
-/// Waits until a condition holds, for 10 s at most.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-    while !holds() {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "in vain waited until {what}"
-        );
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-    }
+    let look = async || Ok(holds().then_some(()));
+    wait_until(what, look).await.unwrap();
 }
 
 pub(crate) fn load(count: &AtomicU64) -> u64 {

@@ -1,8 +1,8 @@
 use std::cell::Cell;
-use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_model::ids::Token;
+use host_util::testing::PATIENCE;
 use nbd::NbdDisk;
 use nfs_server::{Config, Server};
 use storage_disk::store::{NewDisk, Store, VolumeRef};
@@ -12,7 +12,6 @@ use super::*;
 use crate::disk_server::{RequestGate, for_qemu, socket_pair};
 
 const TOKEN: Token = Token(5);
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An NFS server with one disk.
 struct Storage {

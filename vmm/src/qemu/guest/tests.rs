@@ -2,6 +2,8 @@
 
 use std::io::{BufRead, BufReader, Write};
 
+use host_util::testing::wait_until_blocking;
+
 use super::*;
 
 const LONG: Duration = Duration::from_secs(30);
@@ -40,11 +42,7 @@ fn is_stopped(guest: &QemuGuest) -> bool {
 }
 
 fn until(is_so: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < LONG, "it does not come to that");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    wait_until_blocking("QEMU reacts", || Ok(is_so().then_some(()))).unwrap();
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::mpsc::channel;
 
+use host_util::testing::PATIENCE;
 use nix::sys::socket::{ControlMessageOwned, recvmsg};
 
 use super::*;
 
-const SOON: Duration = Duration::from_secs(10);
 const VERSIONS: [&str; 2] = ["7.2", "10.0"];
 
 /// QEMU's end.
@@ -50,7 +50,7 @@ impl Peer {
 
 fn start(socket: UnixStream) -> (Qmp, Receiver<QmpMessage>) {
     let (tell, messages) = channel();
-    let qmp = Qmp::start(socket, SOON, move |said| drop(tell.send(said)));
+    let qmp = Qmp::start(socket, PATIENCE, move |said| drop(tell.send(said)));
     (qmp.unwrap(), messages)
 }
 
@@ -98,9 +98,9 @@ fn ask_again(qmp: &Qmp, line: &str) -> Result<Value, QmpError> {
     let mut command: Value = line.parse().unwrap();
     match &*command["execute"].as_str().unwrap().to_owned().leak() {
         "getfd" => qmp
-            .lend("stream", std::io::stderr().as_fd(), SOON)
+            .lend("stream", std::io::stderr().as_fd(), PATIENCE)
             .map(|()| Value::Null),
-        name => qmp.ask(name, command["arguments"].take(), SOON),
+        name => qmp.ask(name, command["arguments"].take(), PATIENCE),
     }
 }
 
@@ -152,8 +152,11 @@ fn unknown_messages_are_ignored() {
     ] {
         peer.says(line);
     }
-    assert_eq!(stop.answer(SOON), Ok(json!(1)));
-    assert!(matches!(cont.answer(SOON), Err(QmpError::Refused { .. })));
+    assert_eq!(stop.answer(PATIENCE), Ok(json!(1)));
+    assert!(matches!(
+        cont.answer(PATIENCE),
+        Err(QmpError::Refused { .. })
+    ));
     let event = QmpMessage::Event("OF_NEXT_YEAR".into(), json!(7));
     assert_eq!(messages.try_iter().collect::<Vec<_>>(), [event]);
 }
@@ -165,7 +168,7 @@ fn invalid_message_ends_the_connection() {
         let (qmp, messages, peer) = greeted();
         let pending = qmp.give("stop", Value::Null).unwrap();
         peer.says(line);
-        assert_eq!(pending.answer(SOON), Err(QmpError::Ended));
+        assert_eq!(pending.answer(PATIENCE), Err(QmpError::Ended));
         assert!(
             matches!(messages.recv().unwrap(), QmpMessage::Ended(why) if why.contains("invalid QMP message"))
         );
@@ -189,7 +192,7 @@ fn full_socket_never_blocks_or_tears_lines() {
         let (qmp, _messages, peer) = greeted();
         let refused = (0..100_000).find_map(|_| qmp.give("stop", arguments.clone()).err());
         assert_eq!(refused, Some(not_taken("stop")));
-        let lent = qmp.lend("stream", std::io::stderr().as_fd(), SOON);
+        let lent = qmp.lend("stream", std::io::stderr().as_fd(), PATIENCE);
         assert_eq!(lent, Err(not_taken("getfd")));
         assert!(qmp.waiting.locked().by_id.is_empty());
         let reads = std::thread::spawn(move || {

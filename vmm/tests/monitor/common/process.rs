@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use host_util::testing::{PATIENCE, wait_until};
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{
     DescribeRequest, ExpectSourceRequest, ExtendLeaseRequest, MigrationOptions, MonitorStatus,
@@ -15,11 +16,8 @@ use tonic::transport::Channel;
 use vmm::clock;
 use vmm::run_log::{self, RunInterval};
 
-/// Longer than any step takes on a busy host.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// A lease that no test outlives.
-pub const LEASE: Duration = Duration::from_secs(600);
+pub const LEASE: Duration = Duration::from_secs(3600);
 
 /// Lines of a monitor's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 40;
@@ -112,23 +110,24 @@ impl Process {
             child,
             client: MonitorClient::new(proto::unix::channel(&socket)),
             nonce: 0,
-            options: MigrationOptions::default(),
+            // A loaded host must not make the policy give up.
+            options: MigrationOptions {
+                downtime_max_ms: PATIENCE.as_millis() as u32,
+                ..MigrationOptions::default()
+            },
             runs: socket.with_extension(run_log::EXTENSION),
             log: log_path,
         };
-        let begun = std::time::Instant::now();
-        loop {
-            if let Ok(status) = process.client.describe(DescribeRequest {}).await {
-                process.nonce = status.into_inner().nonce;
-                return process;
+        let what = format!("monitor {name} answers");
+        let answered = wait_until(&what, async || {
+            if let Some(status) = process.child.try_wait()? {
+                panic!("monitor {name} ended with {status}");
             }
-            if let Ok(Some(status)) = process.child.try_wait() {
-                let log = std::fs::read_to_string(directory.join(format!("{name}.log")));
-                panic!("monitor {name} ended with {status}: {log:?}");
-            }
-            assert!(begun.elapsed() < TIMEOUT, "monitor {name} does not answer");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            Ok(Some(process.client.describe(DescribeRequest {}).await?))
+        });
+        let nonce = answered.await.unwrap().into_inner().nonce;
+        process.nonce = nonce;
+        process
     }
 
     pub async fn status(&mut self) -> MonitorStatus {
@@ -145,15 +144,12 @@ impl Process {
         what: &str,
         wanted: impl Fn(&MonitorStatus) -> bool,
     ) -> MonitorStatus {
-        let begun = std::time::Instant::now();
-        loop {
+        let found = wait_until(what, async || {
             let status = self.status().await;
-            if wanted(&status) {
-                return status;
-            }
-            assert!(begun.elapsed() < TIMEOUT, "not {what}: {status:#?}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+            anyhow::ensure!(wanted(&status), "{status:#?}");
+            Ok(Some(status))
+        });
+        found.await.unwrap()
     }
 
     pub async fn wait_phase(&mut self, phase: Phase) -> MonitorStatus {
@@ -267,7 +263,7 @@ impl Process {
     }
 
     pub async fn ended(&mut self) -> std::process::ExitStatus {
-        tokio::time::timeout(TIMEOUT, self.child.wait())
+        tokio::time::timeout(PATIENCE, self.child.wait())
             .await
             .expect("an end")
             .expect("a status")

@@ -76,7 +76,7 @@ async fn rolled_back_disk_is_a_loss() {
     guest.wait_until_at_work().await;
     // A copy between two flushes is as consistent as a snapshot: writes are ordered, and the vCPU is paused.
     guest.stop();
-    guest.platform.machine.drain(LONG).await.unwrap();
+    guest.platform.machine.drain(PATIENCE).await.unwrap();
     let old = fs::read(host.disk()).unwrap();
     let before = guest.port.report().last.unwrap().flushed;
     guest.run();

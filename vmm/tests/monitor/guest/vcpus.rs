@@ -124,9 +124,10 @@ async fn stalled_vcpu_stops_the_step_count() {
     let mut last = before;
     for _ in 0..20 {
         let later = guest
-            .wait("reports come", |report| report.number > last.number + 30)
+            .wait("the first vCPU goes on", |report| {
+                report.number > last.number + 30 && report.flushed > last.flushed
+            })
             .await;
-        assert!(later.flushed > last.flushed);
         if later.steps == last.steps {
             return;
         }

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use super::witness::{Loss, Witness, WitnessEvent, losses};
 use super::*;
+use crate::builtin::devices::WaitOutcome;
 use crate::builtin::devices::testing::Bench;
 use crate::builtin::guest::abi::{ErrorCode, FLAG_SCANNED};
 use crate::builtin::guest::{REPORT_ADDRESS, record_bytes};
@@ -220,14 +221,10 @@ async fn wait_ends_at_timeout_or_wakeup() {
     let begun = Instant::now();
     bench.write(device.as_ref(), WAIT, &20_000u32.to_le_bytes());
     assert!(begun.elapsed() >= Duration::from_millis(20));
-    // A busy host can delay any one attempt, but without the wake-up none would end early.
-    let ends_early = || {
-        bench.context.wake.wake_all();
-        let begun = Instant::now();
-        bench.write(device.as_ref(), WAIT, &u32::MAX.to_le_bytes());
-        begun.elapsed() < Duration::from_millis(100)
-    };
-    assert!((0..20).any(|_| ends_early()));
+    bench.context.wake.wake_all();
+    bench.write(device.as_ref(), WAIT, &u32::MAX.to_le_bytes());
+    // A wait consumes a wake-up only if it ends because of it.
+    assert_eq!(bench.try_wait(), WaitOutcome::TimedOut);
 }
 
 #[tokio::test]

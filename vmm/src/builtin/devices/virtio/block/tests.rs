@@ -420,7 +420,7 @@ async fn a_held_disk_pends_and_quiesce_waits_for_it() {
     assert!(block.save().is_err());
     offer(&block, &mut driver, 4, 4, 0, &[]);
     disk.release();
-    tokio::time::timeout(Duration::from_secs(10), quiet)
+    tokio::time::timeout(host_util::testing::PATIENCE, quiet)
         .await
         .unwrap()
         .unwrap();

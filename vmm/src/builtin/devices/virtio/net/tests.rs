@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
 use vm_memory::{Bytes, GuestAddress};
 
@@ -21,7 +20,8 @@ fn device(bench: &Bench) -> (Arc<Net>, UnixDatagram) {
 fn device_that(bench: &Bench, guest_announces: bool) -> (Arc<Net>, UnixDatagram) {
     let (near, far) = UnixDatagram::pair().unwrap();
     near.set_nonblocking(true).unwrap();
-    far.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    far.set_read_timeout(Some(host_util::testing::PATIENCE))
+        .unwrap();
     let tap = Tap::from_file(File::from(OwnedFd::from(near))).unwrap();
     let config = NetConfig {
         index: 0,
