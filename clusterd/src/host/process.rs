@@ -133,6 +133,8 @@ pub async fn wait_gone(pid: u32, folder: &Path, within: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use host_util::testing::{PATIENCE, wait_until};
+
     use super::*;
 
     #[tokio::test]
@@ -148,16 +150,14 @@ mod tests {
             .spawn()
             .unwrap();
         let pid = child.id().unwrap();
-        let deadline = std::time::Instant::now() + Duration::from_secs(5);
-        while !belongs(pid, folder.path()) && std::time::Instant::now() < deadline {
-            tokio::task::yield_now().await;
-        }
+        let has_started = async || Ok(belongs(pid, folder.path()).then_some(()));
+        wait_until("tail starts", has_started).await.unwrap();
         let other = folder.path().join("log2");
         kill(pid, &other);
         assert!(belongs(pid, folder.path()));
         assert_eq!(of_folder(folder.path()), [pid]);
         kill(pid, folder.path());
-        assert!(wait_gone(pid, folder.path(), Duration::from_secs(5)).await);
+        assert!(wait_gone(pid, folder.path(), PATIENCE).await);
         child.wait().await.unwrap();
     }
 
@@ -200,7 +200,7 @@ mod tests {
         assert!(!is_gone(pid, folder.path()));
         assert_eq!(of_folder(folder.path()), [pid]);
         kill(pid, folder.path());
-        assert!(wait_gone(pid, folder.path(), Duration::from_secs(5)).await);
+        assert!(wait_gone(pid, folder.path(), PATIENCE).await);
         child.wait().await.unwrap();
     }
 }

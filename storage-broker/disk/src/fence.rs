@@ -255,7 +255,7 @@ pub(crate) async fn write_all(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use host_util::testing::PATIENCE;
 
     use super::*;
     use crate::dialer::Dialer;
@@ -272,8 +272,7 @@ mod tests {
     #[tokio::test]
     async fn unanswered_claim_is_unknown_and_not_resent() {
         let server = ScriptedServer::start(4096, Token(1).gid()).await;
-        let timeout = Duration::from_millis(200);
-        let client = mount(&server.url(), &Dialer::default(), timeout)
+        let client = mount(&server.url(), &Dialer::default(), PATIENCE)
             .await
             .unwrap();
         let anybody = Credential { uid: 1, gid: 1 };
@@ -296,7 +295,10 @@ mod tests {
             "{other:?}"
         );
         server.world().mute_setattr = true;
-        let unknown = claim(std::slice::from_ref(&claimed), Token(3)).await;
+        let (unknown, ()) = tokio::join!(
+            claim(std::slice::from_ref(&claimed), Token(3)),
+            server.skip_after(PATIENCE, |world| world.setattrs == 2)
+        );
         assert!(
             matches!(unknown, Err(ClaimError::Unknown { .. })),
             "{unknown:?}"

@@ -16,28 +16,16 @@ mod zeroes;
 const SIZE: usize = 1 << 20;
 const FIRST: Token = Token(5);
 const SECOND: Token = Token(6);
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = host_util::testing::PATIENCE;
 
 async fn server() -> ScriptedServer {
     ScriptedServer::start(SIZE, FIRST.gid()).await
 }
 
 async fn disk(server: &ScriptedServer) -> Arc<dyn Disk> {
-    disk_with_timeout(server, CALL_TIMEOUT).await
-}
-
-async fn disk_with_timeout(server: &ScriptedServer, call_timeout: Duration) -> Arc<dyn Disk> {
     let volume = VolumeUrl::Nfs(server.url());
     let spec = DiskSpec::new(volume, DISK.parse().unwrap(), 1000, FIRST);
-    open_disk(
-        &DiskSpec {
-            call_timeout,
-            ..spec
-        },
-        &Dialer::default(),
-    )
-    .await
-    .unwrap()
+    open_disk(&spec, &Dialer::default()).await.unwrap()
 }
 
 fn block(value: u8) -> Bytes {
@@ -311,9 +299,12 @@ async fn rekey_skips_writes_the_server_still_has() {
 #[tokio::test]
 async fn write_timeout_requires_a_rekey() {
     let server = server().await;
-    let disk = disk_with_timeout(&server, Duration::from_millis(200)).await;
+    let disk = disk(&server).await;
     server.behavior(Behavior::Mute);
     let write = spawn_write(&disk, 0, 1);
+    server
+        .skip_after(CALL_TIMEOUT, |world| world.volatile[0] == 1)
+        .await;
     let state = state(&disk, "needs-rekey", |s| {
         matches!(s, DiskState::NeedsRekey { .. })
     })

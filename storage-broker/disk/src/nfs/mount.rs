@@ -387,6 +387,8 @@ const _: () = assert!(mount3::FHSIZE3 == nfs3::NFS3_FHSIZE);
 
 #[cfg(test)]
 mod tests {
+    use host_util::testing::PATIENCE;
+
     use super::*;
 
     /// Answers one call with its xid and `reply`. The task returns whether the peer then closed the connection.
@@ -418,11 +420,13 @@ mod tests {
     }
 
     async fn problem_of(reply: Vec<u8>) -> String {
+        let timeout = match reply.is_empty() {
+            true => Duration::from_millis(300),
+            false => PATIENCE,
+        };
         let (url, server) = answer_once(reply).await;
-        let error = mount(&url, &Dialer::default(), Duration::from_millis(300))
-            .await
-            .unwrap_err();
-        let closed = tokio::time::timeout(Duration::from_secs(5), server).await;
+        let error = mount(&url, &Dialer::default(), timeout).await.unwrap_err();
+        let closed = tokio::time::timeout(PATIENCE, server).await;
         assert!(closed.unwrap().unwrap(), "the connection stays open");
         error.to_string()
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use host_util::testing::wait_until;
 use nfs3_types::nfs3::*;
 use nfs3_types::rpc;
 use nfs3_types::xdr_codec::{Opaque, Pack, Unpack};
@@ -190,16 +191,18 @@ impl ScriptedServer {
             .collect()
     }
 
-    /// Waits up to ten seconds for a condition on the server's state.
+    /// Waits for a condition on the server's state.
     pub(crate) async fn until(&self, what: &str, wanted: impl Fn(&ServerState) -> bool) {
-        let wait = async {
-            while !wanted(&self.world()) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(10), wait)
-            .await
-            .unwrap_or_else(|_| panic!("never came about: {what}"));
+        let look = async || Ok(wanted(&self.world()).then_some(()));
+        wait_until(what, look).await.unwrap();
+    }
+
+    /// Waits for a condition, and then advances the runtime's clock, which expires the calls that are pending.
+    pub(crate) async fn skip_after(&self, time: Duration, wanted: impl Fn(&ServerState) -> bool) {
+        self.until("the call", wanted).await;
+        tokio::time::pause();
+        tokio::time::advance(time).await;
+        tokio::time::resume();
     }
 }
 

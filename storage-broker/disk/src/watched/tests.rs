@@ -79,7 +79,7 @@ async fn abandoned_write_is_marked_again_after_drain() {
     assert!(futures::poll!(Box::pin(write)).is_pending());
     assert_eq!(taken(&written, MIB), [(0, PIECE_BYTES)]);
     disk.release();
-    disk.drain(Duration::from_secs(5)).await.unwrap();
+    disk.drain(host_util::testing::PATIENCE).await.unwrap();
     written.drained();
     assert_eq!(taken(&written, MIB), [(0, PIECE_BYTES)]);
 }

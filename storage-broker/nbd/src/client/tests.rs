@@ -192,7 +192,7 @@ async fn extents_are_joined_and_cut_to_the_range() {
     assert_eq!(extents.unwrap(), expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timeout_fails_all_calls() {
     let (disk, _server) = connected(Duration::from_millis(100)).await;
     let calls = tokio::join!(disk.read(0, 8), disk.flush());

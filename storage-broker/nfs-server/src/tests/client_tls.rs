@@ -19,7 +19,7 @@ use storage_disk::tls::starttls::{QUESTION_BYTES, STARTTLS};
 use storage_disk::tls::{ALPN, CA_BYTES_MAX, ClientTls, ClientTlsError, certificates, provider};
 use storage_disk::volume::VolumeUrl;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = host_util::testing::PATIENCE;
 
 /// A certificate authority of a test.
 pub(crate) struct TestAuthority {

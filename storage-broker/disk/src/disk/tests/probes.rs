@@ -39,11 +39,22 @@ async fn probe_passes_writes_that_fill_the_connection() {
 
 #[tokio::test]
 async fn unanswered_probes_do_not_close_the_connection() {
-    let (server, timeout) = (server().await, Duration::from_secs(1));
-    let disk = disk_with_timeout(&server, timeout).await;
+    let server = server().await;
+    let disk = disk(&server).await;
     server.behavior(Behavior::Mute);
-    let probed = tokio::time::timeout(timeout * 3 / 2, disk.probe_fence()).await;
-    assert!(probed.is_err(), "{probed:?}");
+    let calls = server.world().seen.len();
+    let overdue = async {
+        server
+            .skip_after(2 * CALL_TIMEOUT, |world| world.seen.len() > calls)
+            .await;
+        // The connection's own timer, which is overdue now, fires before this one.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    };
+    tokio::select! {
+        biased;
+        probed = disk.probe_fence() => panic!("{probed:?}"),
+        () = overdue => {}
+    }
     server.behavior(Behavior::Normal);
     let connections = server.world().connections;
     soon("a write", disk.write(0, block(1))).await.unwrap();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use host_util::testing::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -52,7 +53,7 @@ fn reply(xid: [u8; 4], body: &[u32]) -> Vec<u8> {
 
 #[tokio::test]
 async fn replies_are_matched_in_any_order() {
-    let (connection, mut server) = raw_pair(Duration::from_secs(5)).await;
+    let (connection, mut server) = raw_pair(PATIENCE).await;
     let calls: Vec<_> = (0..3)
         .map(|_| {
             let connection = connection.clone();
@@ -87,7 +88,7 @@ async fn timeout_makes_all_pending_calls_unknown() {
     ));
     // The socket must be closed too.
     let mut rest = Vec::new();
-    let read = tokio::time::timeout(Duration::from_secs(5), server.read_to_end(&mut rest));
+    let read = tokio::time::timeout(PATIENCE, server.read_to_end(&mut rest));
     read.await.expect("the socket stays open").unwrap();
 }
 
@@ -99,7 +100,7 @@ async fn garbage_reply_makes_the_call_unknown() {
         reply(*b"nope", &[]),
         vec![0x80, 0, 0, 2, 1, 2],
     ] {
-        let (connection, mut server) = raw_pair(Duration::from_secs(5)).await;
+        let (connection, mut server) = raw_pair(PATIENCE).await;
         let serve = async {
             read_call(&mut server).await;
             server.write_all(&garbage).await.unwrap();
@@ -115,7 +116,7 @@ async fn garbage_reply_makes_the_call_unknown() {
 
 #[tokio::test]
 async fn rpc_denial_keeps_the_connection_open() {
-    let (connection, mut server) = raw_pair(Duration::from_secs(5)).await;
+    let (connection, mut server) = raw_pair(PATIENCE).await;
     let serve = async {
         let xid = read_call(&mut server).await;
         server.write_all(&reply(xid, &[1, 1, 1, 5])).await.unwrap();
@@ -141,7 +142,7 @@ async fn rpc_denial_keeps_the_connection_open() {
 #[tokio::test]
 async fn dropped_futures_do_not_corrupt_the_stream() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
-    let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
+    let client = mount(&server.url(), &Dialer::default(), PATIENCE)
         .await
         .unwrap();
     let file = client.lookup(ME, client.root(), "disk.raw").await.unwrap();
@@ -188,7 +189,7 @@ async fn dropped_futures_do_not_corrupt_the_stream() {
 #[tokio::test]
 async fn calls_in_flight_are_limited() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
-    let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
+    let client = mount(&server.url(), &Dialer::default(), PATIENCE)
         .await
         .unwrap();
     let file = client.lookup(ME, client.root(), "disk.raw").await.unwrap();
@@ -222,7 +223,7 @@ async fn calls_in_flight_are_limited() {
 #[tokio::test]
 async fn dropped_call_keeps_its_slot_until_answered() {
     let server = ScriptedServer::start(1 << 20, ME.gid).await;
-    let client = mount(&server.url(), &Dialer::default(), Duration::from_secs(10))
+    let client = mount(&server.url(), &Dialer::default(), PATIENCE)
         .await
         .unwrap();
     let file = client.lookup(ME, client.root(), "disk.raw").await.unwrap();
@@ -233,7 +234,7 @@ async fn dropped_call_keeps_its_slot_until_answered() {
     }
     assert!(client.connection().try_slot().is_none());
     server.behavior(Behavior::Normal);
-    tokio::time::timeout(Duration::from_secs(5), client.connection().slot())
+    tokio::time::timeout(PATIENCE, client.connection().slot())
         .await
         .unwrap()
         .unwrap();

@@ -21,7 +21,7 @@ impl Drop for Qemu {
 fn the_guest_reports_damage() {
     let (disk, memory) = (disk_file().unwrap(), NamedTempFile::new().unwrap());
     let (serial, far) = UnixStream::pair().unwrap();
-    let limit = Duration::from_secs(120);
+    let limit = host_util::testing::PATIENCE;
     serial.set_read_timeout(Some(limit)).unwrap();
     let stdio = || Stdio::from(std::os::fd::OwnedFd::from(far.try_clone().unwrap()));
     let started = Command::new("qemu-system-x86_64")
