@@ -67,11 +67,3 @@ impl From<ServerError> for Failure {
         }
     }
 }
-
-/// Runs device I/O on a blocking thread. It continues if the caller gives up.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let worked = host_util::spawn_blocking(work).await;
-    worked.unwrap_or_else(|error| Err(io::Error::other(error).into()))
-}

@@ -10,6 +10,7 @@ use lun_layout::Device;
 use tokio::sync::Notify;
 
 use crate::array::Array;
+use crate::runtime::{Runtime, Safeguard};
 use crate::scsi::is_conflict;
 
 /// A write that takes this long may have been sent again on another path, while the array still had the original.
@@ -20,6 +21,7 @@ const FAST_WRITE: Duration = Duration::from_millis(10);
 /// A device that refuses writes while it is closed, as it is at first.
 pub(crate) struct Gate {
     pub(crate) array: Arc<dyn Array>,
+    runtime: &'static dyn Runtime,
     state: Mutex<State>,
     /// Signaled when the array has refused a write, and when the last write has ended.
     changed: Notify,
@@ -35,7 +37,7 @@ struct State {
 }
 
 impl Gate {
-    pub(crate) fn new(array: Arc<dyn Array>) -> Gate {
+    pub(crate) fn new(runtime: &'static dyn Runtime, array: Arc<dyn Array>) -> Gate {
         let state = State {
             is_open: false,
             writes: 0,
@@ -45,6 +47,7 @@ impl Gate {
         };
         Gate {
             array,
+            runtime,
             state: Mutex::new(state),
             changed: Notify::new(),
         }
@@ -90,14 +93,14 @@ impl Gate {
         let paths = self.array.paths();
         let mut state = self.state.locked();
         if !std::mem::replace(&mut state.paths, paths.clone()).is_subset(&paths) {
-            state.doubt = Some(Instant::now());
+            state.doubt = Some(self.runtime.now());
         }
         paths
     }
 
     /// Whether the kernel may have sent a write twice.
     fn may_have_repeated(&self, began: Instant) -> bool {
-        let took = began.elapsed();
+        let took = self.runtime.elapsed(began);
         if took < FAST_WRITE {
             return false;
         }
@@ -113,20 +116,20 @@ impl Gate {
             state.doubt.map(|since| since + state.settle)
         };
         if let Some(until) = until {
-            tokio::time::sleep_until(until.into()).await;
+            self.runtime.sleep_until(until).await;
         }
     }
 
     fn pass(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let settle = {
             let mut state = self.state.locked();
-            if !state.is_open {
+            if !state.is_open && !self.runtime.omits(Safeguard::GateRefuses) {
                 return Err(io::Error::other("this host is registering with the LUN"));
             }
             state.writes += 1;
             state.settle
         };
-        let began = Instant::now();
+        let began = self.runtime.now();
         let result = write();
         let has_failed = match &result {
             Err(error) if is_conflict(error) => {
@@ -138,7 +141,7 @@ impl Gate {
         };
         // The next write to the same place may follow at once, so no copy of this one may land after the report.
         if has_failed || self.may_have_repeated(began) {
-            std::thread::sleep(settle);
+            self.runtime.sleep_blocking(settle);
         }
         let mut state = self.state.locked();
         state.writes -= 1;

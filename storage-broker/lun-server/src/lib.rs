@@ -3,6 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `error` | Errors, and what a client is told of them |
+//! | `runtime` | Time, tasks, threads and random numbers |
 //! | `scsi` | Persistent reservation commands on one path |
 //! | `array` | The interface to a device and its reservations |
 //! | `host_device` | A device of this host: its identity and its paths |
@@ -22,6 +23,7 @@ mod error;
 mod gate;
 mod host_device;
 mod ledger;
+mod runtime;
 mod scsi;
 mod server;
 mod session;
@@ -32,4 +34,8 @@ pub use content::Format;
 pub use error::ServerError;
 pub use host_device::{HostDevice, Inspected, Use};
 pub use ledger::{Ledger, LocalLedger, View};
+#[doc(hidden)]
+pub use runtime::{Runtime, Safeguard, Task};
+#[doc(hidden)]
+pub use server::Connection;
 pub use server::{Health, LunServer};

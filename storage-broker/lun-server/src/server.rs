@@ -7,17 +7,20 @@ mod membership;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use cluster_model::storage::lun::HostKey;
 use host_util::lock::MutexExt;
-use lun_layout::SEGMENT_BYTES;
+use lun_layout::{SEGMENT_BYTES, Segment};
 use storage_disk::lun::wire::Failure;
 use storage_disk::tls::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use self::connections::Connection;
 use crate::array::Attach;
 use crate::certify::Certificate;
 use crate::content::Format;
 use crate::ledger::Ledger;
+use crate::runtime::{Runtime, Tokio};
 use crate::session::Session;
 
 /// A device that has not answered for this long counts as unreachable. Multipath may queue its I/O for ever.
@@ -42,6 +45,7 @@ pub struct Health {
 }
 
 struct Shared {
+    runtime: &'static dyn Runtime,
     device: Arc<dyn Attach>,
     format: Format,
     ledger: Arc<dyn Ledger>,
@@ -65,7 +69,18 @@ struct Absence {
 impl LunServer {
     /// Starts to join the LUN.
     pub fn start(device: Arc<dyn Attach>, format: Format, ledger: Arc<dyn Ledger>) -> LunServer {
-        LunServer::new(device, format, ledger, false)
+        LunServer::start_on(&Tokio, device, format, ledger)
+    }
+
+    /// Like [`LunServer::start`], for the simulation.
+    #[doc(hidden)]
+    pub fn start_on(
+        runtime: &'static dyn Runtime,
+        device: Arc<dyn Attach>,
+        format: Format,
+        ledger: Arc<dyn Ledger>,
+    ) -> LunServer {
+        LunServer::new(runtime, device, format, ledger, false)
     }
 
     /// Starts a server that never writes, for a ledger of its own.
@@ -74,10 +89,11 @@ impl LunServer {
         format: Format,
         ledger: Arc<dyn Ledger>,
     ) -> LunServer {
-        LunServer::new(device, format, ledger, true)
+        LunServer::new(&Tokio, device, format, ledger, true)
     }
 
     fn new(
+        runtime: &'static dyn Runtime,
         device: Arc<dyn Attach>,
         format: Format,
         ledger: Arc<dyn Ledger>,
@@ -85,6 +101,7 @@ impl LunServer {
     ) -> LunServer {
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
+            runtime,
             device,
             format,
             ledger,
@@ -94,7 +111,7 @@ impl LunServer {
             joining: Default::default(),
             stop: stop.clone(),
         });
-        host_util::spawn(shared.clone().keep());
+        runtime.spawn(Box::pin(shared.clone().keep()));
         LunServer {
             shared,
             _stop: stop.drop_guard(),
@@ -106,10 +123,23 @@ impl LunServer {
         self.shared.clone().serve(stream)
     }
 
+    /// Opens a connection that needs no socket, for the simulation.
+    #[doc(hidden)]
+    pub fn connect(&self) -> Connection {
+        Connection::new(self.shared.clone())
+    }
+
+    /// Returns the session's key and the segments in its pool, for the simulation's invariants.
+    #[doc(hidden)]
+    pub fn pool(&self) -> Option<(HostKey, Vec<Segment>)> {
+        let session = self.shared.session.borrow().as_ref().ok()?.clone();
+        Some((session.key, session.pool.segments()))
+    }
+
     pub fn health(&self) -> Health {
         let record = self.shared.ledger.views().borrow().record.clone();
         let silent = match &*self.shared.check.locked() {
-            Ok(Some(since)) if since.elapsed() >= SILENCE_MAX => {
+            Ok(Some(since)) if self.shared.runtime.elapsed(*since) >= SILENCE_MAX => {
                 Some("the device does not answer; check its paths: multipath -ll".to_owned())
             }
             Ok(_) => None,
@@ -141,7 +171,7 @@ impl LunServer {
 impl Shared {
     async fn ready(&self, timeout: Duration) -> Result<Arc<Session>, Failure> {
         let (mut sessions, mut views) = (self.session.subscribe(), self.ledger.views());
-        let deadline = tokio::time::Instant::now() + timeout;
+        let deadline = self.runtime.now() + timeout;
         loop {
             let reason = match &*sessions.borrow_and_update() {
                 Ok(session) => {
@@ -158,9 +188,10 @@ impl Shared {
                 Err(absence) => absence.reason.clone(),
             };
             tokio::select! {
+                biased;
+                () = self.runtime.sleep_until(deadline) => return Err(Failure::Unavailable(reason)),
                 Ok(()) = sessions.changed() => {}
                 Ok(()) = views.changed() => drop(views.borrow_and_update()),
-                () = tokio::time::sleep_until(deadline) => return Err(Failure::Unavailable(reason)),
             }
         }
     }

@@ -5,7 +5,7 @@ mod files;
 mod liveness;
 mod locks;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use cluster_model::LogIndex;
@@ -17,9 +17,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 pub(crate) use self::locks::Slot;
 use crate::array::Array;
 use crate::content::{Content, to_set};
-use crate::error::{Result, ServerError, blocking};
+use crate::error::{Result, ServerError};
 use crate::gate::Gate;
 use crate::ledger::{Ledger, View};
+use crate::runtime::{Runtime, Safeguard};
 
 /// The limit on requests in the kernel. It leaves threads for other volumes while this one hangs.
 const THREADS_MAX: usize = 96;
@@ -29,11 +30,12 @@ const URGENT_THREADS_MAX: usize = 16;
 pub(crate) struct Session {
     pub(crate) key: HostKey,
     pub(crate) gate: Arc<Gate>,
+    runtime: &'static dyn Runtime,
     content: Content,
     ledger: Arc<dyn Ledger>,
     views: watch::Receiver<View>,
-    slots: Mutex<HashMap<LunFileId, Arc<Slot>>>,
-    pool: Pool,
+    slots: Mutex<BTreeMap<LunFileId, Arc<Slot>>>,
+    pub(crate) pool: Pool,
     /// The number of grants that the pool has received.
     grants: tokio::sync::Mutex<u64>,
     /// Signaled when a write has taken a segment from the pool.
@@ -46,6 +48,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(
+        runtime: &'static dyn Runtime,
         key: HostKey,
         gate: Arc<Gate>,
         content: Content,
@@ -54,6 +57,7 @@ impl Session {
         Session {
             key,
             gate,
+            runtime,
             content,
             views: ledger.views(),
             ledger,
@@ -113,21 +117,32 @@ impl Session {
         work: impl FnOnce(&Content) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (thread, content) = (threads.clone().acquire_owned().await, self.content.clone());
-        blocking(move || {
-            let _thread = thread;
-            work(&content)
-        })
-        .await
+        self.runtime
+            .blocking(move || {
+                let _thread = thread;
+                work(&content)
+            })
+            .await
     }
 
     fn slot(&self, id: LunFileId) -> Arc<Slot> {
         self.slots.locked().entry(id).or_default().clone()
     }
 
+    /// For a mutant, replaces the file's lock with a new one, so that nothing waits for the running writes.
+    fn may_omit_drain(&self, drain: Safeguard, id: LunFileId) {
+        if self.runtime.omits(drain) {
+            self.slots.locked().remove(&id);
+        }
+    }
+
     /// Whether hosts must register. A LUN that has failed a later test still has its reservation.
     pub(crate) async fn uses_keys(&self) -> Result<bool> {
         let (array, is_fenced) = (self.gate.array.clone(), self.view().is_fenced);
-        blocking(move || Ok(is_fenced || array.registrations()?.is_some_and(|it| it.is_reserved)))
+        self.runtime
+            .blocking(move || {
+                Ok(is_fenced || array.registrations()?.is_some_and(|it| it.is_reserved))
+            })
             .await
     }
 
@@ -136,7 +151,7 @@ impl Session {
         let (key, array) = (self.key, self.gate.array.clone());
         let read =
             |array: Arc<dyn Array>| array.registrations()?.ok_or(ServerError::NoReservations);
-        let before = blocking({
+        let before = self.runtime.blocking({
             let array = array.clone();
             move || read(array)
         });
@@ -144,19 +159,20 @@ impl Session {
         let record = self.confirm().await?;
         let victims = record.keys_to_preempt(&before.keys);
         let knew_all = victims.iter().all(|key| record.hosts.contains_key(key));
-        blocking(move || {
-            victims
-                .iter()
-                .try_for_each(|victim| array.preempt(key, *victim))?;
-            match read(array)? {
-                now if !now.is_reserved || !now.keys.contains(&key) => {
-                    Err(ServerError::NotRegistered)
+        self.runtime
+            .blocking(move || {
+                victims
+                    .iter()
+                    .try_for_each(|victim| array.preempt(key, *victim))?;
+                match read(array)? {
+                    now if !now.is_reserved || !now.keys.contains(&key) => {
+                        Err(ServerError::NotRegistered)
+                    }
+                    now if !now.keys.is_disjoint(&victims) => Err(ServerError::NotPreempted),
+                    _ => Ok(knew_all),
                 }
-                now if !now.keys.is_disjoint(&victims) => Err(ServerError::NotPreempted),
-                _ => Ok(knew_all),
-            }
-        })
-        .await
+            })
+            .await
     }
 
     /// Asks for more segments if the pool is at most half full. Returns whether it has any afterwards.
@@ -183,7 +199,9 @@ impl Session {
     /// Each request names the previous grant, so at most one is new.
     fn accept_grant(&self, grants: &mut u64) -> Result<Arc<LunRecord>> {
         let record = self.as_member()?;
-        if let Some(host) = record.hosts.get(&self.key).filter(|it| it.grants > *grants) {
+        if let Some(host) = record.hosts.get(&self.key)
+            && (host.grants > *grants || self.runtime.omits(Safeguard::GrantsOnce))
+        {
             self.pool.grant(host.granted.iter().map(Segment));
             *grants = host.grants;
         }
@@ -191,6 +209,6 @@ impl Session {
     }
 
     async fn settle(&self) {
-        tokio::time::sleep(self.view().settle).await;
+        self.runtime.sleep(self.view().settle).await;
     }
 }

@@ -1,12 +1,12 @@
 //! Simulates three hosts that share a LUN.
 //!
-//! The log's record and every decision of `cluster_model::storage::lun` are the real code. The brokers are a copy of
-//! `lun-server` with the same function names, which runs in virtual time.
+//! Each host runs the real `lun-server` on the real layout, and the log applies the real steps.
 //!
 //! ```text
-//!  clients.rs ─► session/ ─► gate.rs ─► array.rs ─► layout.rs ─► invariants.rs
-//!                   ▲ │      a host's kernel, its paths and their registrations
-//!        broker.rs ─┘ └─► log.rs   late and lost proposals, stale views
+//!  clients.rs ─► lun-server ─► device.rs ─► array.rs ─► layout.rs ─► invariants.rs
+//!                  │    │                   a host's kernel, its paths and their registrations
+//!                  │    └─► log.rs          late and lost proposals, stale views
+//!                  └─► runtime.rs ─► executor.rs
 //! ```
 //!
 //! Node leases play no part: a replaced guest keeps writing until it is refused.
@@ -14,21 +14,24 @@
 mod array;
 mod broker;
 mod clients;
+mod device;
 mod executor;
 mod faults;
-mod gate;
 mod invariants;
 mod layout;
 mod log;
 mod mutants;
-mod session;
+mod runtime;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
+use lun_server::View;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -38,9 +41,10 @@ use self::executor::{Executor, Scope};
 use self::faults::Weather;
 use self::invariants::Promises;
 pub use self::invariants::{Goal, Invariant};
-use self::layout::Layout;
+use self::layout::{Layout, Origin};
 use self::log::Log;
 pub use self::mutants::Mutant;
+use self::runtime::WORLD;
 
 const HOSTS: usize = 3;
 /// The time for which the array may still execute a write that it has accepted.
@@ -48,6 +52,8 @@ const SETTLE_MS: u64 = 1_000;
 const FAULTY_MS: u64 = 60_000;
 /// The time after the last fault within which all work must be done.
 const CALM_MS_MAX: u64 = 120_000;
+/// Far more than any run needs. A task that spins stops the clock, and would otherwise hang the run.
+const STEPS_MAX: usize = 2_000_000;
 
 /// The result of one run.
 pub struct History {
@@ -82,9 +88,16 @@ impl History {
     /// Runs one seed. Every third seed has a LUN without a fence.
     pub fn run(seed: u64, mutant: Option<Mutant>, is_traced: bool) -> History {
         let world = Rc::new(World::new(seed, mutant, is_traced));
+        WORLD.set(Some(world.clone()));
         world.spawn(world.clone().direct());
-        while !world.is_over.get() && world.executor.step() {}
+        let has_ended = |_| !world.executor.step() || world.is_over.get();
+        match catch_unwind(AssertUnwindSafe(|| (0..STEPS_MAX).any(has_ended))) {
+            Ok(true) => {}
+            Ok(false) => world.violate(Invariant::Progress, "a task spins".into()),
+            Err(_) => world.violate(Invariant::Progress, "a task has panicked".into()),
+        }
         world.executor.clear();
+        WORLD.take();
         History {
             violation: world.violation.take(),
             goals: world.goals.take(),
@@ -97,29 +110,18 @@ impl History {
     }
 }
 
-/// The reason why an operation has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Failure {
-    /// The caller may try again.
-    Unavailable,
-    /// The array has refused a command from an unregistered path.
-    Conflict,
-    NotRegistered,
-    Refused,
-    NotFound,
-    Full,
-    /// The connection has ended, and the broker may still execute the request.
-    Lost,
-}
-
-type Result<T> = std::result::Result<T, Failure>;
-
 struct World {
     seed: u64,
     mutant: Option<Mutant>,
     is_fenced: bool,
     random: RefCell<StdRng>,
     executor: Rc<Executor>,
+    /// The instant that servers see at the time 0.
+    epoch: Instant,
+    /// The request for which the running task works.
+    origin: Cell<Option<Origin>>,
+    /// Whether the last command of the running thread was for anything but a file's data.
+    is_metadata_io: Cell<bool>,
     /// The scope of the tasks that no fault ends.
     outside: Rc<Scope>,
     weather: Cell<Weather>,
@@ -139,17 +141,25 @@ struct World {
 impl World {
     fn new(seed: u64, mutant: Option<Mutant>, is_traced: bool) -> World {
         let (executor, is_fenced) = (Rc::new(Executor::default()), !seed.is_multiple_of(3));
+        let view = View {
+            record: Default::default(),
+            is_fenced,
+            settle: Duration::from_millis(SETTLE_MS),
+        };
         World {
             seed,
             mutant,
             is_fenced,
             random: RefCell::new(StdRng::seed_from_u64(seed)),
+            epoch: Instant::now(),
+            origin: Cell::default(),
+            is_metadata_io: Cell::default(),
             outside: Rc::default(),
             weather: Cell::default(),
             log: RefCell::new(Log::new(is_fenced)),
             array: RefCell::default(),
-            layout: RefCell::default(),
-            hosts: std::array::from_fn(|_| Host::new(&executor)),
+            layout: RefCell::new(Layout::new()),
+            hosts: std::array::from_fn(|_| Host::new(&executor, view.clone())),
             executor,
             promises: RefCell::default(),
             counter: Cell::default(),

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_model::storage::lun::LunFileId;
 use host_util::lock::MutexExt;
 use lun_layout::Buffer;
 use storage_disk::lun::wire::{self, Frame, REQUEST_BYTES_MAX, Reply, Request};
@@ -38,6 +39,27 @@ impl Deref for Data {
     }
 }
 
+/// The server's state of one client.
+pub struct Connection {
+    shared: Arc<Shared>,
+    /// The files that the client has used, which the host does not give up as idle.
+    files: Mutex<HashMap<LunFileId, Arc<Slot>>>,
+}
+
+impl Connection {
+    pub(super) fn new(shared: Arc<Shared>) -> Connection {
+        let files = Mutex::default();
+        Connection { shared, files }
+    }
+
+    /// Executes a request. It takes the data of a write from `data`, and leaves the data of a read there.
+    pub async fn execute(&self, request: Request, data: &mut Option<Buffer>) -> Reply {
+        let keep = |id, slot: &Arc<Slot>| drop(self.files.locked().insert(id, slot.clone()));
+        let session = self.shared.ready(SESSION_TIMEOUT).await?;
+        session.execute(request, data, keep).await
+    }
+}
+
 impl Shared {
     pub(super) async fn serve(self: Arc<Shared>, stream: Stream) -> io::Result<()> {
         let (input, output) = stream.into_split();
@@ -47,7 +69,7 @@ impl Shared {
         let receive = async {
             let mut input = BufReader::with_capacity(16 << 10, input);
             let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
-            let files = Arc::new(Mutex::new(HashMap::new()));
+            let connection = Arc::new(Connection::new(self.clone()));
             loop {
                 let Frame { id, message, data } =
                     wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
@@ -63,15 +85,10 @@ impl Shared {
                 input
                     .read_exact(buffer.as_deref_mut().unwrap_or_default())
                     .await?;
-                let (shared, replies, files) = (self.clone(), replies.clone(), files.clone());
+                let (connection, replies) = (connection.clone(), replies.clone());
                 while requests.try_join_next().is_some() {}
                 requests.spawn(async move {
-                    let keep = |id, slot: &Arc<Slot>| drop(files.locked().insert(id, slot.clone()));
-                    let executed = async {
-                        let session = shared.ready(SESSION_TIMEOUT).await?;
-                        session.execute(message, &mut buffer, keep).await
-                    };
-                    let message = executed.await;
+                    let message = connection.execute(message, &mut buffer).await;
                     let buffer = buffer.filter(|_| message.is_ok());
                     let _ = replies.send(Frame {
                         id,

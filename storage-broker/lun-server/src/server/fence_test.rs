@@ -9,7 +9,7 @@ use storage_disk::lun::wire::Failure;
 use super::Shared;
 use crate::certify::Certificate;
 use crate::content::Format;
-use crate::error::{Result, ServerError, blocking};
+use crate::error::{Result, ServerError};
 use crate::session::Session;
 
 /// The longest wait for a session, and for another host to evict this one.
@@ -24,7 +24,7 @@ impl Shared {
     ) -> std::result::Result<Certificate, Failure> {
         let session = self.ready(TIMEOUT).await?;
         let (view, key, array) = (session.view(), session.key, session.gate.array.clone());
-        let checked = blocking(move || {
+        let checked = self.runtime.blocking(move || {
             let mut certificate = Certificate::passed();
             match array.registrations()? {
                 _ if !view.is_fenced => drop(certificate.check_support(&*array)?),
@@ -78,7 +78,7 @@ impl Shared {
         session.gate.drain().await;
         if !session.view().is_fenced {
             let array = session.gate.array.clone();
-            let registered = blocking(move || {
+            let registered = self.runtime.blocking(move || {
                 certificate
                     .check_registration(&*array, key)
                     .map(|()| certificate)
@@ -101,6 +101,8 @@ impl Shared {
             return Err(ServerError::NotPreempted);
         }
         let array = session.gate.array.clone();
-        blocking(move || certificate.check_refusals(&*array).map(|()| certificate)).await
+        self.runtime
+            .blocking(move || certificate.check_refusals(&*array).map(|()| certificate))
+            .await
     }
 }

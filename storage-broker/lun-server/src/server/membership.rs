@@ -5,18 +5,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_model::storage::lun::{HostKey, LunStep};
 use host_util::lock::MutexExt;
 use lun_layout::{Buffer, Lun, LunError};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::{Absence, Shared};
 use crate::array::{Array, Registrations};
 use crate::content::{Content, Format};
-use crate::error::{Result, ServerError, blocking};
+use crate::error::{Result, ServerError};
 use crate::gate::Gate;
+use crate::runtime::Safeguard;
 use crate::session::Session;
 
 /// The interval between checks of the paths, and between attempts to join.
@@ -61,7 +61,7 @@ impl Shared {
                     }
                     Err(error) => {
                         self.report(&error);
-                        tokio::time::sleep(CHECK_INTERVAL).await;
+                        self.runtime.sleep(CHECK_INTERVAL).await;
                     }
                 }
             }
@@ -86,7 +86,7 @@ impl Shared {
     /// Runs a device operation, and records for [`super::Health`] whether it hangs or fails.
     async fn checked<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         if let Ok(since) = &mut *self.check.locked() {
-            since.get_or_insert_with(Instant::now);
+            since.get_or_insert_with(|| self.runtime.now());
         }
         let result = work.await;
         *self.check.locked() = result.as_ref().map(|_| None).map_err(ToString::to_string);
@@ -95,7 +95,9 @@ impl Shared {
 
     async fn join(&self, attachment: &mut Attachment) -> Result<Arc<Session>> {
         let _joining = self.joining.lock().await;
-        if let Some(session) = &attachment.session {
+        if let Some(session) = &attachment.session
+            && !self.runtime.omits(Safeguard::DrainBeforeRegister)
+        {
             let drained = async {
                 session.gate.drain().await;
                 Ok(())
@@ -107,9 +109,10 @@ impl Shared {
             (attachment.array, attachment.session) = (None, None);
         }
         let (device, known, format) = (self.device.clone(), attachment.array.clone(), self.format);
-        let attached = self.checked(blocking(move || {
+        let runtime = self.runtime;
+        let attached = self.checked(self.runtime.blocking(move || {
             let array = known.map_or_else(|| device.attach(), Ok)?;
-            let gate = Arc::new(Gate::new(array.clone()));
+            let gate = Arc::new(Gate::new(runtime, array.clone()));
             Ok((
                 Content::open(gate.clone(), format)?,
                 gate,
@@ -133,8 +136,14 @@ impl Shared {
         let session = match &attachment.session {
             Some(session) if view.record.is_member(session.key) => session.clone(),
             _ => {
-                let key = HostKey(rand::random_range(1..u64::MAX));
-                let session = Arc::new(Session::new(key, gate, content, self.ledger.clone()));
+                let key = HostKey(self.runtime.random());
+                let session = Arc::new(Session::new(
+                    runtime,
+                    key,
+                    gate,
+                    content,
+                    self.ledger.clone(),
+                ));
                 attachment.session = Some(session.clone());
                 session
                     .propose(view.record.join_step(self.ledger.node()))
@@ -145,10 +154,15 @@ impl Shared {
         attachment.paths = array.paths();
         if session.uses_keys().await? {
             let key = session.key;
-            blocking(move || Ok(array.register(key)?)).await?;
+            self.runtime
+                .blocking(move || Ok(array.register(key)?))
+                .await?;
             // This confirms the key too. Nobody waits for the writes of a key that the log does not know.
-            if !session.preempt_others().await? && view.record.is_scanned {
-                tokio::time::sleep(view.settle).await;
+            if !self.runtime.omits(Safeguard::ConfirmAfterRegister)
+                && !session.preempt_others().await?
+                && view.record.is_scanned
+            {
+                self.runtime.sleep(view.settle).await;
             }
         }
         session.gate.open(view.settle);
@@ -157,8 +171,9 @@ impl Shared {
 
     /// Works under the session until the host has to register again.
     async fn stay(&self, session: &Arc<Session>, paths: &BTreeSet<String>) {
-        let _duties =
-            AbortOnDropHandle::new(host_util::spawn(session.clone().keep(self.is_read_only)));
+        let _duties = self
+            .runtime
+            .spawn_guarded(session.clone().keep(self.is_read_only));
         let mut views = self.ledger.views();
         let retired = async {
             let _ = views
@@ -166,6 +181,7 @@ impl Shared {
                 .await;
         };
         tokio::select! {
+            biased;
             () = retired => tracing::warn!(key = %session.key, "this host's key to a LUN was retired"),
             () = session.gate.closed() => tracing::warn!(key = %session.key, "a LUN no longer accepts this host's key"),
             () = self.watch_paths(session, paths) => {}
@@ -182,7 +198,7 @@ impl Shared {
             let reads_keys = session.view().is_fenced && count.is_multiple_of(CHECKS_PER_READ);
             let has_segments = self.format != Format::Whole && !self.is_read_only;
             let formatted = session.record().segments;
-            let check = self.checked(blocking(move || {
+            let check = self.checked(self.runtime.blocking(move || {
                 array.read_at(&mut Buffer::zeroed(4096), 0)?;
                 let is_own = |now: Registrations| now.is_reserved && now.keys.contains(&key);
                 let is_registered = !reads_keys || array.registrations()?.is_some_and(is_own);
@@ -204,7 +220,7 @@ impl Shared {
             {
                 tracing::debug!(%error, "cannot report the size of a LUN");
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.runtime.sleep(CHECK_INTERVAL).await;
         }
     }
 }

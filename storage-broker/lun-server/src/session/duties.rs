@@ -1,16 +1,17 @@
 //! Carries out the [duties](Duty) that the log gives this host, and gives up the files that it no longer uses.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cluster_model::storage::lun::{Duty, FileStage, HostKey, LunFileId, LunRecord, LunStep};
 use host_util::lock::MutexExt;
-use tokio::task::JoinSet;
+use tokio::sync::mpsc;
 
 use super::Session;
 use crate::error::{Result, ServerError};
+use crate::runtime::Safeguard;
 
 /// A file without a client is given up after this time, so that no other host depends on this one for it.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
@@ -33,30 +34,31 @@ impl Session {
     /// Works until the future is dropped. With `is_read_only`, it leaves unfinished files alone.
     pub(crate) async fn keep(self: Arc<Session>, is_read_only: bool) {
         let mut views = self.views.clone();
-        let (mut running, mut tasks) = (BTreeSet::new(), JoinSet::new());
-        let mut last_used = HashMap::new();
+        let (finish, mut finished) = mpsc::unbounded_channel();
+        let (mut running, mut last_used) = (BTreeMap::new(), HashMap::new());
         loop {
             let view = views.borrow_and_update().clone();
             let mut duties = view.record.duties(self.key, view.is_fenced);
             duties.retain(|duty| !is_read_only || matches!(duty, Duty::Keep | Duty::Scan));
             let jobs = duties.into_iter().map(Job::Duty);
             for job in jobs.chain(self.own_jobs(&view.record, &mut last_used)) {
-                if running.insert(job) {
-                    let session = self.clone();
-                    tasks.spawn(async move {
+                running.entry(job).or_insert_with(|| {
+                    let (session, finish) = (self.clone(), finish.clone());
+                    self.runtime.spawn_guarded(async move {
                         if let Err(error) = session.perform(job).await {
                             tracing::warn!(?job, %error, "work on a LUN failed, and will be repeated");
-                            tokio::time::sleep(PAUSE).await;
+                            session.runtime.sleep(PAUSE).await;
                         }
-                        job
-                    });
-                }
+                        let _ = finish.send(job);
+                    })
+                });
             }
             tokio::select! {
-                Some(Ok(job)) = tasks.join_next() => drop(running.remove(&job)),
+                biased;
+                Some(job) = finished.recv() => drop(running.remove(&job)),
                 Ok(()) = views.changed() => {}
                 () = self.pool_shrank.notified() => {}
-                () = tokio::time::sleep(PAUSE) => {}
+                () = self.runtime.sleep(PAUSE) => {}
             }
         }
     }
@@ -80,12 +82,13 @@ impl Session {
         for file in held.clone() {
             slots.entry(file.id).or_default();
         }
+        let now = self.runtime.now();
         slots.retain(|id, slot| {
-            let used = last_used.entry(*id).or_insert_with(Instant::now);
+            let used = last_used.entry(*id).or_insert(now);
             if Arc::strong_count(slot) > 1 {
-                *used = Instant::now();
+                *used = now;
             }
-            let is_idle = used.elapsed() >= IDLE_AFTER;
+            let is_idle = now.duration_since(*used) >= IDLE_AFTER;
             let is_left = Arc::strong_count(slot) == 1 && slot.had_client.load(Ordering::Relaxed);
             match record.file(*id).filter(|_| is_held(id)) {
                 Some(file) if file.stage == FileStage::Draft && (is_idle || is_left) => {
@@ -149,6 +152,7 @@ impl Session {
                 let Some(since) = held(file).map(|it| it.held_since) else {
                     return Ok(());
                 };
+                self.may_omit_drain(Safeguard::DrainBeforeUnlock, file);
                 self.end_turn(file, since).await;
                 LunStep::Unlock { file, since }
             }
@@ -168,7 +172,7 @@ impl Session {
             })?;
         }
         // Another host may have preempted the key a moment ago, so its absence does not shorten the wait.
-        if self.record().may_be_writing(host) {
+        if self.record().may_be_writing(host) && !self.runtime.omits(Safeguard::SettleOnEviction) {
             self.settle().await;
         }
         self.propose(LunStep::Evicted { host }).await.map(drop)
@@ -180,6 +184,7 @@ impl Session {
         let Some(known) = record.file(file).filter(|it| it.holder == Some(self.key)) else {
             return Ok(());
         };
+        self.may_omit_drain(Safeguard::DrainBeforeDelete, file);
         let state = self.end_turn(file, known.held_since).await;
         let deleted = self.work(move |content| {
             let _state = state;
@@ -211,7 +216,9 @@ impl Session {
         if self.uses_keys().await? {
             self.preempt_others().await?;
         }
-        if self.work(|content| content.was_used()).await? {
+        if self.work(|content| content.was_used()).await?
+            && !self.runtime.omits(Safeguard::SettleBeforeScan)
+        {
             self.settle().await;
         }
         let found = self.work(|content| content.scan()).await?;

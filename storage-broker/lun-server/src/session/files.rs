@@ -13,6 +13,7 @@ use storage_disk::lun::wire::{Answer, DATA_BYTES_MAX, Failure, FileInfo, Request
 use super::{Session, Slot};
 use crate::content::{Content, HeldFile};
 use crate::error::ServerError;
+use crate::runtime::Safeguard;
 
 /// A disk repeats its requests, and shows the reason for the delay meanwhile.
 const IO_PATIENCE: Duration = Duration::from_secs(2);
@@ -87,6 +88,7 @@ impl Session {
                 ) {
                     self.propose(LunStep::Lock { file, token }).await?;
                 }
+                self.may_omit_drain(Safeguard::DrainBeforeRekey, file);
                 self.hold(&slot(file), target, None).await?;
             }
             Request::Grow { target, size_bytes } => {
@@ -198,7 +200,7 @@ impl Session {
 
     /// Records a draft in the log.
     async fn reserve(&self, token: Token) -> Result<Target> {
-        let nonce = rand::random();
+        let nonce = self.runtime.random();
         let record = self.propose(LunStep::Create { nonce, token }).await?;
         match record.files.values().find(|file| file.id.nonce == nonce) {
             Some(draft) => Ok(Target {

@@ -14,6 +14,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use super::Session;
 use crate::content::HeldFile;
 use crate::error::Result;
+use crate::runtime::Safeguard;
 
 /// A live holder gives a file up within milliseconds. One that takes this long has lost its paths or its daemon.
 const EXPEL_AFTER: Duration = Duration::from_secs(3);
@@ -103,12 +104,12 @@ impl Session {
             let views = views.get_or_insert_with(|| self.views.clone());
             let view = views.borrow_and_update().clone();
             let patience = patience.unwrap_or(EXPEL_AFTER + EVICTION_TIMEOUT + view.settle);
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
+            let deadline = *deadline.get_or_insert_with(|| self.runtime.now() + patience);
             let (record, Target { file, token }) = (self.as_member()?, target);
             let Some(known) = record.file(file) else {
                 continue;
             };
-            if Instant::now() >= deadline {
+            if self.runtime.now() >= deadline {
                 return Err(held_elsewhere(&record, known.holder, view.is_fenced));
             }
             match known.holder {
@@ -137,20 +138,26 @@ impl Session {
                     }
                 }
             }
-            let _ = tokio::time::timeout(EXPEL_AFTER / 10, views.changed()).await;
+            let _ = self
+                .runtime
+                .timeout(EXPEL_AFTER / 10, views.changed())
+                .await;
         }
     }
 
     /// Whether the holder has had enough time. It cannot give a file up while the log is unavailable.
     async fn is_overdue(&self, slot: &Slot, wait: (LogIndex, Token)) -> bool {
-        if slot.waited(wait) < EXPEL_AFTER / 10 {
+        if slot.waited(wait, self.runtime.now()) < EXPEL_AFTER / 10 {
             return false;
         }
-        let confirmed = tokio::time::timeout(EXPEL_AFTER / 3, self.ledger.confirm()).await;
-        if !matches!(confirmed, Ok(Ok(()))) {
+        let confirmed = self
+            .runtime
+            .timeout(EXPEL_AFTER / 3, self.ledger.confirm())
+            .await;
+        if !matches!(confirmed, Some(Ok(()))) {
             *slot.waiting.locked() = None;
         }
-        slot.waited(wait) >= EXPEL_AFTER
+        slot.waited(wait, self.runtime.now()) >= EXPEL_AFTER
     }
 
     /// Opens a file that the log gives to this host, or switches it to a new token once older writes have ended.
@@ -160,23 +167,27 @@ impl Session {
         let Access::Held { since } = self.access(target) else {
             return Ok(true);
         };
-        if state.ended >= since {
+        if state.ended >= since && !self.runtime.omits(Safeguard::OfferEndsTurn) {
             return Ok(false);
         }
         let Target { file, token } = target;
         if matches!(state.open, Some((_, turn, old)) if turn == since && old != token) {
             self.gate.settled().await;
         }
+        let stored = match self.runtime.omits(Safeguard::TokensOnLun) {
+            true => Token(u32::MAX),
+            false => token,
+        };
         let (slot, pool) = (slot.clone(), self.pool.clone());
         self.work(move |content| {
             match &mut state.open {
                 Some((_, turn, old)) if (*turn, *old) == (since, token) => {}
                 Some((held, turn, old)) if *turn == since => {
-                    held.rekey(token).map(|()| *old = token)?
+                    held.rekey(stored).map(|()| *old = token)?
                 }
                 open => {
                     let reader = slot.reader.locked().take();
-                    *open = Some((content.hold(file, reader, pool, token)?, since, token));
+                    *open = Some((content.hold(file, reader, pool, stored)?, since, token));
                 }
             }
             Ok(true)
@@ -209,13 +220,10 @@ impl Session {
 }
 
 impl Slot {
-    fn waited(&self, turn: (LogIndex, Token)) -> Duration {
+    fn waited(&self, turn: (LogIndex, Token), now: Instant) -> Duration {
         let mut waiting = self.waiting.locked();
         waiting.take_if(|(known, _)| *known != turn);
-        waiting
-            .get_or_insert_with(|| (turn, Instant::now()))
-            .1
-            .elapsed()
+        now.duration_since(waiting.get_or_insert((turn, now)).1)
     }
 }
 

@@ -5,19 +5,20 @@
 //!   outlasts kills and preempts                                         at most the settle time; no preempt aborts it
 //! ```
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 
 use cluster_model::storage::lun::HostKey;
+use lun_server::Registrations;
 
+use super::broker::Process;
 use super::layout::Write;
-use super::{Failure, Goal, HOSTS, Invariant, Result, SETTLE_MS, World};
+use super::{Goal, HOSTS, Invariant, Mutant, SETTLE_MS, World};
 
 pub(super) const PATHS: usize = 2;
-
-/// The paths that worked when the gate last looked.
-pub(super) type Watched = Rc<RefCell<Vec<usize>>>;
+/// The segments of a new LUN. This is more than a reader of one file reads ahead.
+pub(super) const CAPACITY_MIN: u32 = 40;
 
 pub(super) struct Array {
     /// The segments that fit on the device.
@@ -25,6 +26,8 @@ pub(super) struct Array {
     pub(super) paths: [[Path; PATHS]; HOSTS],
     /// Whether only registered paths may write.
     is_reserved: bool,
+    /// The keys that a mutant wrongly takes for preempted.
+    hidden: BTreeSet<HostKey>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -36,9 +39,10 @@ pub(super) struct Path {
 impl Default for Array {
     fn default() -> Array {
         Array {
-            capacity: 40,
+            capacity: CAPACITY_MIN,
             paths: Default::default(),
             is_reserved: false,
+            hidden: BTreeSet::new(),
         }
     }
 }
@@ -58,14 +62,24 @@ impl World {
         *until = (self.now() + ms).max(*until);
     }
 
-    async fn travel(&self) {
-        let stalls = self.chance(self.weather.get().stalls);
+    /// Most commands are reads and flushes. They stall less often, so that a request still has a chance to end.
+    async fn travel(&self, stalls_often: bool) {
+        let stalls = self.chance(self.weather.get().stalls / if stalls_often { 1 } else { 8 });
         self.pause(if stalls { 100..12_000 } else { 1..5 }).await;
     }
 
+    /// Checks the registration of the path on which a write or a flush has arrived.
+    pub(super) fn admit(&self, host: usize, path: usize) -> Result<()> {
+        let array = self.array.borrow();
+        match array.is_reserved && array.paths[host][path].key.is_none() {
+            true => Err(Error::from_raw_os_error(libc::EBADE)),
+            false => Ok(()),
+        }
+    }
+
     /// Waits for a working path, as multipath does.
-    pub(super) async fn queue(&self, host: usize) -> usize {
-        self.travel().await;
+    pub(super) async fn queue(&self, host: usize, stalls_often: bool) -> usize {
+        self.travel(stalls_often).await;
         loop {
             match self.paths(host).as_slice() {
                 [] => self.sleep(200).await,
@@ -88,28 +102,27 @@ impl World {
         command.result().await
     }
 
-    /// Sends a write. Only the `watched` paths can fail with it, because the gate cannot see another one fail.
-    pub(super) async fn submit(
-        self: &Rc<World>,
-        host: usize,
-        write: Write,
-        watched: Watched,
-    ) -> Result<()> {
-        self.in_kernel(host, self.clone().deliver(host, write, watched))
+    pub(super) async fn submit(self: &Rc<World>, host: usize, write: Write) -> Result<()> {
+        let process = self.hosts[host].process();
+        self.in_kernel(host, self.clone().deliver(host, write, process))
             .await
     }
 
-    async fn deliver(self: Rc<World>, host: usize, write: Write, watched: Watched) -> Result<()> {
+    async fn deliver(
+        self: Rc<World>,
+        host: usize,
+        write: Write,
+        process: Rc<Process>,
+    ) -> Result<()> {
         loop {
-            let (path, weather) = (self.queue(host).await, self.weather.get());
-            let is_registered = self.array.borrow().paths[host][path].key.is_some();
-            if self.array.borrow().is_reserved && !is_registered {
-                self.trace(format_args!("the array refuses host {host}: {write:?}"));
+            let (path, weather) = (self.queue(host, true).await, self.weather.get());
+            self.admit(host, path).inspect_err(|_| {
+                self.trace(format_args!("the array refuses host {host}: {write}"));
                 self.reach(Goal::WriteFenced);
-                return Err(Failure::Conflict);
-            }
-            let loses_path =
-                watched.borrow().contains(&path) && self.chance(weather.failovers(&write));
+            })?;
+            // The server cannot see the failure of a path that it has not seen working.
+            let is_watched = process.watched.borrow().contains(&path);
+            let loses_path = is_watched && self.chance(weather.failovers(&write.change));
             let fails = self.chance(weather.write_errors);
             let is_slow = loses_path || fails || self.chance(weather.slow_writes);
             let ms = self.pick(if is_slow {
@@ -120,13 +133,17 @@ impl World {
             let (world, accepted) = (self.clone(), write.clone());
             self.spawn(async move {
                 world.sleep(ms).await;
-                world.trace(format_args!("host {host}'s write lands: {accepted:?}"));
+                world.trace(format_args!("host {host}'s write lands: {accepted}"));
                 world.check_write(&accepted);
-                world.layout.borrow_mut().apply(accepted);
+                world.layout.borrow_mut().apply(&accepted.change);
                 world.check_segments();
             });
             if fails {
-                return Err(Failure::Unavailable);
+                // A full array has certainly not accepted the write, so the server does not wait for it.
+                return Err(match self.is(Mutant::NoSettleAfterError) {
+                    true => ErrorKind::StorageFull.into(),
+                    false => ErrorKind::TimedOut.into(),
+                });
             } else if !loses_path {
                 self.sleep(ms + 1).await;
                 return Ok(());
@@ -146,21 +163,25 @@ impl World {
     ) -> Result<T> {
         let world = self.clone();
         let command = async move {
-            world.travel().await;
+            world.travel(true).await;
             let paths = Some(world.paths(host)).filter(|it| !it.is_empty());
             paths
                 .map(|it| execute(&world, it))
-                .ok_or(Failure::Unavailable)
+                .ok_or(ErrorKind::NotConnected.into())
         };
         let result = self.in_kernel(host, command).await;
-        self.travel().await;
+        self.travel(true).await;
         result
     }
 
-    pub(super) async fn read_keys(self: &Rc<World>, host: usize) -> Result<BTreeSet<HostKey>> {
+    pub(super) async fn read_keys(self: &Rc<World>, host: usize) -> Result<Registrations> {
         let read = |world: &World, _| {
-            let paths = world.array.borrow().paths;
-            paths.iter().flatten().filter_map(|it| it.key).collect()
+            let array = world.array.borrow();
+            let keys = array.paths.iter().flatten().filter_map(|it| it.key);
+            Registrations {
+                keys: keys.filter(|it| !array.hidden.contains(it)).collect(),
+                is_reserved: array.is_reserved,
+            }
         };
         self.command(host, read).await
     }
@@ -194,7 +215,10 @@ impl World {
             {
                 return;
             }
-            if world.chance(world.weather.get().refused_preempts) {
+            if world.is(Mutant::NoPreempt) || world.chance(world.weather.get().refused_preempts) {
+                if world.is(Mutant::NoPreempt) || world.is(Mutant::NoReadBack) {
+                    array.hidden.insert(victim);
+                }
                 return;
             }
             world.trace(format_args!("host {host} preempts {victim}"));

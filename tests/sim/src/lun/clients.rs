@@ -1,14 +1,17 @@
 //! The users of the LUN: guests that move between hosts, merges beside them, and short-lived files.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 
 use cluster_model::Token;
 use cluster_model::storage::lun::LunFileId;
+use lun_layout::{Buffer, SEGMENT_BYTES};
+use lun_server::LunServer;
+use storage_disk::lun::wire::{Answer, Failure, Reply, Request, Target};
 
 use super::executor::Scope;
-use super::session::{Request, Slot, Target};
-use super::{Failure, Goal, Mutant, Result, World};
+use super::layout::{Origin, PAGE_BYTES};
+use super::{Goal, Invariant, Mutant, World};
 
 pub(super) const VMS: usize = 2;
 const CALL_TIMEOUT_MS: u64 = 10_000;
@@ -17,13 +20,15 @@ const REROUTE_TIMEOUT_MS: u64 = 2_000;
 const RETRY_PAUSE_MS: u64 = 250;
 /// The short-lived files that may exist at a time.
 const SPARE_FILES_MAX: usize = 2;
+/// The size of a file, which keeps the LUN from filling up for good.
+const FILE_SEGMENTS: u64 = 5;
 
 /// A connection to one process of a host's broker.
 struct Connection {
     host: usize,
     process: Rc<Scope>,
-    /// The files that the broker does not give up as idle.
-    slots: RefCell<Vec<Rc<Slot>>>,
+    /// `None` if the host is off.
+    server: Option<lun_server::Connection>,
 }
 
 /// A VM's record in the log.
@@ -51,16 +56,19 @@ struct Guest {
     is_writing: Cell<bool>,
 }
 
+/// Describes a request that is not a guest's.
+fn unordered(target: Target) -> Origin {
+    let sequence = None;
+    Origin { target, sequence }
+}
+
 impl World {
     /// Creates the VMs' disks, and starts all clients.
     pub(super) async fn start_clients(self: &Rc<World>) {
         for number in 0..VMS {
             let token = self.next_token();
             let Some(file) = self.create(format!("vm-{number}"), token).await else {
-                return self.violate(
-                    super::Invariant::Progress,
-                    "a disk cannot be created".into(),
-                );
+                return self.violate(Invariant::Progress, "a disk cannot be created".into());
             };
             let vm = Rc::new(Vm {
                 file,
@@ -78,38 +86,75 @@ impl World {
     }
 
     fn connect(&self, host: usize) -> Rc<Connection> {
+        let process = self.hosts[host].process();
+        let server = process.server.borrow().as_ref().map(LunServer::connect);
         Rc::new(Connection {
             host,
-            process: self.hosts[host].process.borrow().clone(),
-            slots: RefCell::default(),
+            process: process.scope.clone(),
+            server,
         })
     }
 
-    async fn call(
+    /// Writes one page, or enough to need a new segment. The latter stands for several requests of the largest size.
+    async fn write(
+        self: &Rc<World>,
+        connection: &Rc<Connection>,
+        origin: Origin,
+        extends: bool,
+    ) -> Reply {
+        let mut target = origin.target;
+        let segments = self.layout.borrow().chains.get(&target.file).map(Vec::len);
+        let (offset, length) = match segments.map(|it| it as u64) {
+            Some(segments) if extends && segments < FILE_SEGMENTS => {
+                ((segments - 1) * SEGMENT_BYTES, SEGMENT_BYTES as usize)
+            }
+            _ => (0, 0),
+        };
+        if self.is(Mutant::CoordinatorIgnoresToken)
+            && let Some(file) = self.hosts[connection.host].view().file(target.file)
+        {
+            target.token = file.token;
+        }
+        let (request, data) = (
+            Request::Write { target, offset },
+            Buffer::zeroed(length + PAGE_BYTES),
+        );
+        self.send(connection, request, Some(data), Some(origin))
+            .await
+    }
+
+    async fn call(self: &Rc<World>, connection: &Rc<Connection>, request: Request) -> Reply {
+        let origin = match request {
+            Request::Claim(target) | Request::Publish { target, .. } => Some(unordered(target)),
+            _ => None,
+        };
+        self.send(connection, request, None, origin).await
+    }
+
+    /// Returns [`Failure::Lost`] if the connection has ended, and the broker may still execute the request.
+    async fn send(
         self: &Rc<World>,
         connection: &Rc<Connection>,
         request: Request,
-    ) -> Result<LunFileId> {
+        mut data: Option<Buffer>,
+        origin: Option<Origin>,
+    ) -> Reply {
         if connection.process.is_cancelled() {
-            return Err(Failure::Unavailable);
+            return Err(Failure::Unavailable("the broker is not running".into()));
         }
-        let (world, shared) = (self.clone(), connection.clone());
+        let (world, shared, task) = (self.clone(), connection.clone(), connection.process.child());
         let is_delayed = self.chance(self.weather.get().stalls);
-        let reply = self.executor.start(&connection.process, async move {
+        let reply = self.executor.start(&task, async move {
             world
                 .pause(if is_delayed { 100..6_000 } else { 0..3 })
                 .await;
-            let keep = |slot: &Rc<Slot>| {
-                let mut slots = shared.slots.borrow_mut();
-                if !slots.iter().any(|it| Rc::ptr_eq(it, slot)) {
-                    slots.push(slot.clone());
-                }
-            };
-            world.hosts[shared.host]
-                .ready()
-                .await?
-                .execute(request, keep)
-                .await
+            let server = shared.server.as_ref().expect("the broker is running");
+            let executed = server.execute(request, &mut data);
+            let reply = world.on_behalf(origin, executed).await;
+            if let Err(failure @ (Failure::Damaged(_) | Failure::Invalid(_))) = &reply {
+                world.violate(Invariant::FilesPersist, format!("{origin:?}: {failure}"));
+            }
+            reply
         });
         let is_rerouted = self.chance(self.weather.get().reroutes);
         let deadline = self.now()
@@ -123,7 +168,11 @@ impl World {
                 return reply;
             }
         }
-        Err(Failure::Lost)
+        // The broker drops the request if it learns that the connection has ended.
+        if self.chance(300) {
+            self.executor.cancel(&task);
+        }
+        Err(Failure::Lost(String::new()))
     }
 
     async fn claim(self: &Rc<World>, host: usize, target: Target) -> bool {
@@ -224,20 +273,19 @@ impl World {
                 connection = self.connect(guest.route.get());
             }
             guest.is_writing.set(true);
-            let request = Request::Write {
+            let origin = Origin {
                 target,
                 sequence: Some(sequence),
-                extends: self.chance(20),
             };
-            match self.call(&connection, request).await {
+            match self.write(&connection, origin, self.chance(20)).await {
                 Ok(_) => {
                     self.written(vm.file, sequence);
                     guest.is_writing.set(false);
                     sequence = self.next_number();
                     self.pause(1..400).await;
                 }
-                Err(Failure::Lost) if self.is(Mutant::ResendsWithoutRekey) => {}
-                Err(Failure::Lost | Failure::Refused | Failure::NotFound) => {
+                Err(Failure::Lost(_)) if self.is(Mutant::ResendsWithoutRekey) => {}
+                Err(Failure::Lost(_) | Failure::Refused(_) | Failure::NotFound) => {
                     if is_owner() {
                         self.reach(Goal::Rekey);
                         vm.token.set(self.next_token());
@@ -256,12 +304,7 @@ impl World {
             self.pause(500..6_000).await;
             let (connection, target) = (self.connect(self.any_host()), vm.target(vm.token.get()));
             for _ in 0..3 * u32::from(self.weather.get().is_faulty) {
-                let request = Request::Write {
-                    target,
-                    sequence: None,
-                    extends: false,
-                };
-                match self.call(&connection, request).await {
+                match self.write(&connection, unordered(target), false).await {
                     Ok(_) => self.reach(Goal::Merge),
                     Err(_) => break,
                 }
@@ -272,19 +315,29 @@ impl World {
     /// Creates, fills and publishes a file.
     async fn create(self: &Rc<World>, name: String, token: Token) -> Option<LunFileId> {
         let connection = self.connect(self.any_host());
-        let file = self.call(&connection, Request::Create(token)).await.ok()?;
-        let target = Target { file, token };
+        let size_bytes = FILE_SEGMENTS * SEGMENT_BYTES;
+        let create = Request::Create {
+            size_bytes,
+            token,
+            is_scattered: false,
+        };
+        let Answer::Files(files) = self.call(&connection, create).await.ok()? else {
+            return None;
+        };
+        let target = files.first()?.target;
         for _ in 0..self.pick(0..3) {
-            let request = Request::Write {
-                target,
-                sequence: None,
-                extends: true,
-            };
-            self.call(&connection, request).await.ok()?;
+            self.write(&connection, unordered(target), true)
+                .await
+                .ok()?;
         }
-        self.call(&connection, Request::Publish(target, name))
-            .await
-            .ok()
+        let publish = Request::Publish {
+            target,
+            name,
+            size_bytes,
+            replace: false,
+        };
+        self.call(&connection, publish).await.ok()?;
+        Some(target.file)
     }
 
     /// Creates and deletes files, for as long as there are faults.
@@ -314,12 +367,8 @@ impl World {
             );
             // A client that knows nothing of the deletion writes meanwhile.
             self.spawn(async move {
-                let request = Request::Write {
-                    target,
-                    sequence: None,
-                    extends: true,
-                };
-                let _ = world.call(&world.connect(world.any_host()), request).await;
+                let connection = world.connect(world.any_host());
+                let _ = world.write(&connection, unordered(target), true).await;
             });
             self.pause(1..100).await;
             self.removes(target.file);

@@ -2,11 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+
+use host_util::lock::MutexExt;
 
 type TaskId = usize;
 
@@ -18,11 +21,22 @@ pub(super) struct Executor {
     sequence: Cell<u64>,
     tasks: RefCell<Vec<Option<Task>>>,
     current: Cell<TaskId>,
+    /// The tasks whose wakers have been called. tokio's `watch` calls them in a random order, so they are sorted.
+    woken: Arc<Mutex<BTreeSet<TaskId>>>,
 }
 
 struct Task {
     scope: Rc<Scope>,
     future: Pin<Box<dyn Future<Output = ()>>>,
+    waker: Waker,
+}
+
+struct TaskWaker(TaskId, Arc<Mutex<BTreeSet<TaskId>>>);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<TaskWaker>) {
+        self.1.locked().insert(self.0);
+    }
 }
 
 /// Tasks that freeze and end together, such as those of a process.
@@ -60,7 +74,12 @@ impl Executor {
         let (scope, future) = (scope.clone(), Box::pin(future));
         let mut tasks = self.tasks.borrow_mut();
         self.wake(tasks.len(), self.now());
-        tasks.push(Some(Task { scope, future }));
+        let waker = Arc::new(TaskWaker(tasks.len(), self.woken.clone())).into();
+        tasks.push(Some(Task {
+            scope,
+            future,
+            waker,
+        }));
     }
 
     /// Starts a task that continues if its caller is dropped.
@@ -91,6 +110,9 @@ impl Executor {
 
     /// Runs the next task until it waits. Returns `false` if there is none.
     pub(super) fn step(&self) -> bool {
+        while let Some(id) = self.woken.locked().pop_first() {
+            self.wake(id, self.now());
+        }
         let Some(Reverse((at, _, id))) = self.wakeups.borrow_mut().pop() else {
             return false;
         };
@@ -100,7 +122,7 @@ impl Executor {
         let Some(mut task) = task.filter(|it| !it.scope.is_cancelled()) else {
             return true;
         };
-        let mut context = Context::from_waker(Waker::noop());
+        let mut context = Context::from_waker(&task.waker);
         if task.scope.thaws_at() > at {
             self.wake(id, task.scope.thaws_at());
         } else if task.future.as_mut().poll(&mut context).is_ready() {
@@ -116,15 +138,19 @@ impl Executor {
     }
 
     pub(super) async fn sleep(&self, ms: u64) {
-        let end = self.now() + ms;
-        if ms > 0 {
+        let (end, mut is_set) = (self.now() + ms, false);
+        poll_fn(|_| self.alarm(end, &mut is_set)).await;
+    }
+
+    /// Polls a timer of the running task.
+    pub(super) fn alarm(&self, end: u64, is_set: &mut bool) -> Poll<()> {
+        if self.now() >= end {
+            return Poll::Ready(());
+        }
+        if !std::mem::replace(is_set, true) {
             self.wake(self.current.get(), end);
         }
-        poll_fn(|_| match self.now() >= end {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        })
-        .await;
+        Poll::Pending
     }
 
     fn wake(&self, task: TaskId, at: u64) {
@@ -155,22 +181,27 @@ impl Signal {
         }
     }
 
+    /// Makes the next notification wake the running task.
+    pub(super) fn subscribe(&self) {
+        let (task, mut waiting) = (self.executor.current.get(), self.waiting.borrow_mut());
+        if !waiting.contains(&task) {
+            waiting.push(task);
+        }
+    }
+
     pub(super) async fn until(&self, holds: impl Fn() -> bool) {
         poll_fn(|_| {
             if holds() {
                 return Poll::Ready(());
             }
-            let (task, mut waiting) = (self.executor.current.get(), self.waiting.borrow_mut());
-            if !waiting.contains(&task) {
-                waiting.push(task);
-            }
+            self.subscribe();
             Poll::Pending
         })
         .await;
     }
 
     /// Waits for the condition, but no longer than `ms`.
-    pub(super) async fn within(&self, ms: u64, holds: impl Fn() -> bool) {
+    async fn within(&self, ms: u64, holds: impl Fn() -> bool) {
         if !holds() {
             let end = self.executor.now() + ms;
             self.executor.wake(self.executor.current.get(), end);
@@ -193,53 +224,5 @@ impl<T> Pending<T> {
         let (result, signal) = &*self.0;
         signal.within(ms, || result.borrow().is_some()).await;
         result.take()
-    }
-}
-
-/// A read-write lock that prefers writers, as tokio's does.
-pub(super) struct Lock {
-    readers: Cell<u32>,
-    has_writer: Cell<bool>,
-    released: Signal,
-}
-
-pub(super) struct Guard {
-    lock: Rc<Lock>,
-    is_writer: bool,
-}
-
-impl Lock {
-    pub(super) fn new(executor: &Rc<Executor>) -> Rc<Lock> {
-        Rc::new(Lock {
-            readers: Cell::new(0),
-            has_writer: Cell::new(false),
-            released: Signal::new(executor),
-        })
-    }
-
-    pub(super) async fn read(self: &Rc<Lock>) -> Guard {
-        self.released.until(|| !self.has_writer.get()).await;
-        self.readers.set(self.readers.get() + 1);
-        let (lock, is_writer) = (self.clone(), false);
-        Guard { lock, is_writer }
-    }
-
-    pub(super) async fn write(self: &Rc<Lock>) -> Guard {
-        self.released.until(|| !self.has_writer.get()).await;
-        self.has_writer.set(true);
-        let (lock, is_writer) = (self.clone(), true);
-        let guard = Guard { lock, is_writer };
-        self.released.until(|| self.readers.get() == 0).await;
-        guard
-    }
-}
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        match self.is_writer {
-            true => self.lock.has_writer.set(false),
-            false => self.lock.readers.set(self.lock.readers.get() - 1),
-        }
-        self.lock.released.notify();
     }
 }

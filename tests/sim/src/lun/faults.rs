@@ -5,7 +5,7 @@ use std::rc::Rc;
 use cluster_model::{ClusterState, Command, Incarnation, Liveness, Why};
 
 use super::array::PATHS;
-use super::layout::{Change, Write};
+use super::layout::Change;
 use super::log::node_of;
 use super::{Goal, HOSTS, World};
 
@@ -36,10 +36,10 @@ pub(super) struct Weather {
 
 impl Weather {
     /// Deletions and growth are rare, so their writes are hit more often.
-    pub(super) fn failovers(&self, write: &Write) -> u64 {
-        match write {
-            Write::File(_, Change::Delete) | Write::Format { .. } => 10 * self.failovers,
-            Write::File(..) => self.failovers,
+    pub(super) fn failovers(&self, change: &Change) -> u64 {
+        match change.is_deletion() || change.segment().is_none() {
+            true => 10 * self.failovers,
+            false => self.failovers,
         }
     }
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_model::storage::lun::{LunFileId, LunRecord, LunStep};
 use cluster_model::{LogIndex, Token};
+use storage_disk::lun::wire::Target;
 
+use super::array::CAPACITY_MIN;
+use super::broker::Host;
 use super::clients::VMS;
-use super::layout::{Change, Write};
-use super::session::Target;
+use super::layout::{Change, PAGE_BYTES, TABLE_OFFSET, Write};
 use super::{HOSTS, World};
 
 /// Longer than any fault lasts, and than any proposal is delayed.
@@ -18,7 +20,7 @@ const AFTERMATH_MS: u64 = 13_000;
 pub enum Invariant {
     /// No data under an old token lands after a newer claim was acknowledged.
     ClaimsFence,
-    /// No write of a former holder lands after the next holder has opened the file, or after its deletion.
+    /// No write lands after the log has passed its right on, after a scan has begun, or after the file's deletion.
     OneWriter,
     /// No write of a guest lands after its next write was acknowledged.
     WritesInOrder,
@@ -26,7 +28,7 @@ pub enum Invariant {
     SegmentsHaveOneUse,
     /// No member's key is preempted.
     MembersStayRegistered,
-    /// A published file is deleted only on request.
+    /// A published file is deleted only on request, and no request finds a file damaged.
     FilesPersist,
     /// After the faults, every guest writes, no duty is left, and retired keys are forgotten.
     Progress,
@@ -82,7 +84,8 @@ impl Goal {
 #[derive(Default)]
 pub(super) struct Promises {
     claimed: BTreeMap<LunFileId, Token>,
-    opened: BTreeMap<LunFileId, LogIndex>,
+    /// The number of recoveries and the keeper's turn at the last scan.
+    scan: Option<(u32, LogIndex)>,
     /// The sequence number and time of each guest's last acknowledged write.
     written: BTreeMap<LunFileId, (u32, u64)>,
     removed: BTreeSet<LunFileId>,
@@ -98,11 +101,16 @@ impl World {
         *claimed = token.max(*claimed);
     }
 
-    /// Records that a host reads a file's chain in the turn that began at `since`.
-    pub(super) fn opens(&self, file: LunFileId, since: LogIndex) {
-        let mut promises = self.promises.borrow_mut();
-        let opened = promises.opened.entry(file).or_insert(since);
-        *opened = since.max(*opened);
+    /// Records whether a read is that of the keeper's scan, which alone covers the whole table.
+    pub(super) fn reads(&self, host: usize, offset: u64, length: usize) {
+        if offset != TABLE_OFFSET || length < CAPACITY_MIN as usize * PAGE_BYTES {
+            return;
+        }
+        let (record, key) = (self.record(), self.hosts[host].process().key.get());
+        if record.keeper == key && key.is_some_and(|it| record.is_member(it)) {
+            let scan = (self.log.borrow().recoveries, record.kept_since);
+            self.promises.borrow_mut().scan = Some(scan);
+        }
     }
 
     pub(super) fn written(&self, file: LunFileId, sequence: u32) {
@@ -118,42 +126,53 @@ impl World {
     /// Checks a write that is about to land.
     pub(super) fn check_write(&self, write: &Write) {
         if let Some(invariant) = self.broken_by(write) {
-            self.violate(invariant, format!("{write:?} has landed"));
+            self.violate(invariant, format!("{write} has landed"));
         }
     }
 
     fn broken_by(&self, write: &Write) -> Option<Invariant> {
         let (promises, layout) = (self.promises.borrow(), self.layout.borrow());
-        let (turn, change) = match write {
-            Write::File(turn, change) => (turn, change),
-            Write::Format { first, end } => {
-                let is_used = (*first..*end).any(|it| layout.user_of(it).is_some());
-                return is_used.then_some(Invariant::SegmentsHaveOneUse);
+        if let (Change::Data(_), Some(origin)) = (&write.change, write.origin) {
+            let Target { file, token } = origin.target;
+            let written = promises.written.get(&file).map(|it| it.0);
+            if promises.claimed.get(&file) > Some(&token) {
+                return Some(Invariant::ClaimsFence);
+            } else if origin.sequence.is_some() && written > origin.sequence {
+                return Some(Invariant::WritesInOrder);
             }
-        };
-        let file = turn.file;
-        let is_foreign = |segment| layout.user_of(segment).is_some_and(|it| it != file);
-        let is_deleted = layout.file(file).is_some_and(|it| it.is_deleted);
-        let is_superseded = promises
-            .opened
-            .get(&file)
-            .is_some_and(|it| *it > turn.since);
-        let is_old = |sequence| {
-            promises
-                .written
-                .get(&file)
-                .is_some_and(|it| it.0 > sequence)
-        };
-        match *change {
-            Change::Data { .. } if promises.claimed.get(&file) > Some(&turn.token) => {
-                Some(Invariant::ClaimsFence)
-            }
-            _ if is_superseded => Some(Invariant::OneWriter),
-            _ if is_deleted && !matches!(change, Change::Delete) => Some(Invariant::OneWriter),
-            Change::Data { sequence: Some(it) } if is_old(it) => Some(Invariant::WritesInOrder),
-            Change::Link(next) if is_foreign(next) => Some(Invariant::SegmentsHaveOneUse),
-            _ => is_foreign(file.head).then_some(Invariant::SegmentsHaveOneUse),
         }
+        let file = write.turn.map(|it| it.file);
+        let is_foreign = match (&write.change, write.change.segment()) {
+            (Change::Format(segments, _), _) => {
+                segments.clone().any(|it| layout.user_of(it).is_some())
+            }
+            (_, Some(segment)) => layout
+                .user_of(segment)
+                .zip(file)
+                .is_some_and(|(a, b)| a != b),
+            (_, None) => false,
+        };
+        let is_deleted = file.is_some_and(|it| layout.is_deleted(it));
+        if !self.has_right(write) || (is_deleted && !write.change.is_deletion()) {
+            return Some(Invariant::OneWriter);
+        }
+        is_foreign.then_some(Invariant::SegmentsHaveOneUse)
+    }
+
+    /// Whether the log still allows a write. After a recovery it knows no rights, and all of them last until the scan.
+    fn has_right(&self, write: &Write) -> bool {
+        let record = self.record();
+        if !record.is_scanned {
+            let scan = (self.log.borrow().recoveries, record.kept_since);
+            return self.promises.borrow().scan != Some(scan);
+        }
+        if write.change.segment().is_none() {
+            return record.keeper == write.key;
+        }
+        write.turn.is_some_and(|turn| {
+            let file = record.file(turn.file);
+            file.is_some_and(|it| (it.holder, it.held_since) == (write.key, turn.since))
+        })
     }
 
     pub(super) fn check_files(&self, before: &LunRecord) {
@@ -170,13 +189,10 @@ impl World {
         let (record, layout) = (self.record(), self.layout.borrow());
         let free = mask(record.free.iter());
         let granted = record.hosts.values().map(|it| mask(it.pool.iter()));
-        let sessions = self
-            .hosts
-            .iter()
-            .filter_map(|it| it.session.borrow().clone());
-        let members = sessions.filter(|it| record.is_member(it.key));
-        let usable = members.map(|it| mask(it.pool.borrow().iter().copied()));
-        let files = layout.live_files().map(|it| mask(it.chain.iter().copied()));
+        let sessions = self.hosts.iter().filter_map(Host::pool);
+        let members = sessions.filter(|(key, _)| record.is_member(*key));
+        let usable = members.map(|(_, pool)| mask(pool.iter().map(|it| it.0)));
+        let files = layout.chains.values().map(|it| mask(it.iter().copied()));
         // A pool in the log includes the segments that its host has used and not reported yet.
         let shared = overlap(free, granted) | overlap(free, usable.chain(files));
         if shared != 0 {
@@ -198,14 +214,13 @@ impl World {
         }
         let (record, layout) = (self.record(), self.layout.borrow());
         let pools = record.hosts.values().flat_map(|it| it.pool.iter());
-        let files = record.files.values().filter_map(|it| layout.file(it.id));
-        let files = files
-            .filter(|it| !it.is_deleted)
-            .flat_map(|it| it.chain.iter().copied());
+        let files = record.files.values();
+        let files = files.filter_map(|it| layout.chains.get(&it.id));
+        let files = files.flatten().copied();
         let known = mask(record.free.iter().chain(pools).chain(files));
         if let Some(segment) = (0..record.segments).find(|it| known >> it & 1 == 0) {
             self.violate(Invariant::NoLeak, format!("segment {segment} has leaked"));
-        } else if record.files.len() != layout.live_files().count() {
+        } else if record.files.len() != layout.chains.len() {
             self.violate(
                 Invariant::FilesPersist,
                 "the log lists a file that the LUN lacks".into(),
@@ -215,13 +230,10 @@ impl World {
 
     fn unfinished_work(&self, calm_since: u64) -> Option<&'static str> {
         let (record, promises) = (self.record(), self.promises.borrow());
-        let sessions = self
-            .hosts
-            .iter()
-            .filter_map(|it| it.session.borrow().clone());
+        let sessions = self.hosts.iter().filter_map(Host::pool);
         let hosts = (0..HOSTS).filter(|host| self.is_on(*host)).count();
         let writers = promises.written.values().filter(|it| it.1 > calm_since);
-        if sessions.filter(|it| record.is_member(it.key)).count() < hosts {
+        if sessions.filter(|it| record.is_member(it.0)).count() < hosts {
             Some("a host has not joined")
         } else if record.hosts.len() > hosts {
             Some("a retired key is not forgotten")

@@ -3,13 +3,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cluster_model::storage::lun::{Duty, FileStage, HostKey, LunRecord, LunStep};
+use async_trait::async_trait;
+use cluster_model::storage::lun::{FileStage, HostKey, LunRecord, LunStep, Standing};
 use cluster_model::{
     ClusterState, Command, Envelope, FenceClass, Incarnation, LEVELS, LogIndex, Name, NodeFacts,
     NodeId, RequestId, Token, VolumeId,
 };
+use lun_server::{Ledger, ServerError, View};
+use tokio::sync::{oneshot, watch};
 
-use super::{Failure, Goal, HOSTS, Mutant, Result, World};
+use super::runtime::world;
+use super::{Goal, HOSTS, Mutant, World};
+
+type Result<T> = std::result::Result<T, ServerError>;
 
 /// The time after which a call to the log fails.
 const TIMEOUT_MS: u64 = 1_000;
@@ -21,6 +27,53 @@ pub(super) struct Log {
     volume: VolumeId,
     /// The number of recoveries. No proposal outlasts one.
     pub(super) recoveries: u32,
+}
+
+/// The log, as a host's server sees it.
+pub(super) struct SimulatedLedger {
+    pub(super) host: usize,
+}
+
+impl SimulatedLedger {
+    /// Runs a call in a task of its own, because the server's futures must be `Send`.
+    fn call(&self, step: Option<(HostKey, LunStep)>) -> oneshot::Receiver<Result<()>> {
+        let (world, host, (sender, answer)) = (world(), self.host, oneshot::channel());
+        let (executor, process) = (world.executor.clone(), world.hosts[host].process());
+        if let Some((key, LunStep::Join { .. })) = step {
+            process.key.set(Some(key));
+        }
+        executor.spawn(&process.scope, async move {
+            let _ = sender.send(match step {
+                Some((key, step)) => world.propose(host, key, step).await,
+                None => world.confirm(host).await,
+            });
+        });
+        answer
+    }
+}
+
+#[async_trait]
+impl Ledger for SimulatedLedger {
+    fn node(&self) -> NodeId {
+        node_of(self.host)
+    }
+
+    fn views(&self) -> watch::Receiver<View> {
+        world().hosts[self.host].views.subscribe()
+    }
+
+    async fn confirm(&self) -> Result<()> {
+        self.call(None).await.map_err(|_| no_answer())?
+    }
+
+    async fn propose(&self, key: HostKey, step: LunStep) -> Result<()> {
+        let answer = self.call(Some((key, step)));
+        answer.await.map_err(|_| no_answer())?
+    }
+}
+
+fn no_answer() -> ServerError {
+    ServerError::Log("timeout".into())
 }
 
 pub(super) fn node_of(host: usize) -> NodeId {
@@ -122,7 +175,7 @@ impl World {
 
     fn commit_step(self: &Rc<World>, host: usize, key: HostKey, step: LunStep) {
         let (node, before) = (node_of(host), self.record());
-        let step = self.weakened(&before, node, step);
+        let step = self.weakened(&before, host, step);
         let (index, volume) = {
             let log = self.log.borrow();
             (LogIndex(log.index.0 + 1), log.volume)
@@ -172,9 +225,11 @@ impl World {
     }
 
     /// Rewrites a step so that it passes the check which the mutant lacks.
-    fn weakened(&self, record: &LunRecord, node: NodeId, step: LunStep) -> LunStep {
+    fn weakened(&self, record: &LunRecord, host: usize, step: LunStep) -> LunStep {
         match (self.mutant, step) {
-            (Some(Mutant::LateJoinRetires), LunStep::Join { .. }) => record.join_step(node),
+            (Some(Mutant::LateJoinRetires), LunStep::Join { .. }) => {
+                record.join_step(node_of(host))
+            }
             (Some(Mutant::UnlockIgnoresTurn), LunStep::Unlock { file, since }) => {
                 let since = record.file(file).map_or(since, |it| it.held_since);
                 LunStep::Unlock { file, since }
@@ -183,20 +238,42 @@ impl World {
                 let token = record.file(file).map_or(Token::NONE, |it| it.token);
                 LunStep::Remove { file, token }
             }
+            (Some(Mutant::ReclaimsWholePool), LunStep::Reclaimed { host, .. }) => {
+                let unused = (0..record.segments).into();
+                LunStep::Reclaimed { host, unused }
+            }
+            (Some(Mutant::ReportsUnlinkedSegments), LunStep::Refill { grants, mut used }) => {
+                if let Some((key, remaining)) = self.hosts[host].pool()
+                    && let Some(known) = record.hosts.get(&key)
+                {
+                    used = known
+                        .pool
+                        .difference(&remaining.iter().map(|it| it.0).collect());
+                }
+                LunStep::Refill { grants, used }
+            }
             (_, step) => step,
         }
     }
 
-    pub(super) fn duties(&self, record: &LunRecord, key: HostKey) -> Vec<Duty> {
-        let mut duties = record.duties(key, self.is_fenced || self.is(Mutant::EvictsUndrained));
-        if self.is(Mutant::ReclaimsDuringDeletion) {
-            let mut record = record.clone();
-            record
-                .files
-                .retain(|_, it| !matches!(it.stage, FileStage::Deleted(_)));
-            duties.extend(record.duties(key, self.is_fenced));
+    /// Updates a host's view. A mutant's view lacks the fact that would withhold a duty.
+    fn learn(&self, host: usize, mut record: Arc<LunRecord>) {
+        if record.changed <= self.hosts[host].view().changed {
+            return;
         }
-        duties
+        if self.is(Mutant::EvictsUndrained) {
+            for known in Arc::make_mut(&mut record).hosts.values_mut() {
+                if let Standing::Retired { is_drained } = &mut known.standing {
+                    *is_drained = true;
+                }
+            }
+        } else if self.is(Mutant::ReclaimsDuringDeletion) {
+            let key = self.hosts[host].process().key.get();
+            let files = &mut Arc::make_mut(&mut record).files;
+            files.retain(|_, it| it.holder == key || !matches!(it.stage, FileStage::Deleted(_)));
+        }
+        let views = &self.hosts[host].views;
+        views.send_modify(|view| view.record = record);
     }
 
     /// Keeps a host's view up to date, with a delay.
@@ -210,7 +287,7 @@ impl World {
             self.pause(if lags { 100..5_000 } else { 1..10 }).await;
             self.sleep(host.cut_until.get().saturating_sub(self.now()))
                 .await;
-            host.learn(record);
+            self.learn(id, record);
         }
     }
 
@@ -218,7 +295,7 @@ impl World {
         self.pause(1..10).await;
         if self.now() < self.hosts[host].cut_until.get() {
             self.sleep(TIMEOUT_MS).await;
-            return Err(Failure::Unavailable);
+            return Err(no_answer());
         }
         Ok(())
     }
@@ -226,23 +303,22 @@ impl World {
     async fn answer(&self, host: usize) {
         let record = self.record();
         self.pause(1..10).await;
-        self.hosts[host].learn(record);
+        self.learn(host, record);
     }
 
     /// Returns once the host's view includes every entry that was committed before the call.
-    pub(super) async fn confirm(&self, host: usize) -> Result<()> {
+    async fn confirm(&self, host: usize) -> Result<()> {
+        if self.is(Mutant::PreemptsByOlderRecord) {
+            self.sleep(1).await;
+            return Ok(());
+        }
         self.reach_leader(host).await?;
         self.answer(host).await;
         Ok(())
     }
 
     /// Returns once the host's view includes the step. After an error, it may still be applied later.
-    pub(super) async fn propose(
-        self: &Rc<World>,
-        host: usize,
-        key: HostKey,
-        step: LunStep,
-    ) -> Result<()> {
+    async fn propose(self: &Rc<World>, host: usize, key: HostKey, step: LunStep) -> Result<()> {
         self.reach_leader(host).await?;
         if !self.chance(self.weather.get().failed_proposals) {
             self.commit_step(host, key, step);
@@ -265,6 +341,6 @@ impl World {
             }
         }
         self.pause(10..TIMEOUT_MS).await;
-        Err(Failure::Unavailable)
+        Err(no_answer())
     }
 }

@@ -1,5 +1,7 @@
 //! The safety rules that a run can leave out, to show that the invariants notice.
 
+use lun_server::Safeguard;
+
 use super::Invariant;
 
 /// A rule that is broken on purpose.
@@ -24,7 +26,7 @@ pub enum Mutant {
     NoReadBack,
     /// An eviction does not wait for accepted writes.
     NoSettle,
-    /// The victims of a preempt are judged by a record that is older than the list of keys.
+    /// The log confirms a stale view, so a preempt's victims are judged by a record that is older than the list of keys.
     PreemptsByOlderRecord,
     /// A holder unlocks a file with writes in flight.
     UnlocksWithoutDrain,
@@ -63,6 +65,24 @@ pub enum Mutant {
 }
 
 impl Mutant {
+    /// Returns the rule that the server omits. The other mutants act in the device, the log or the clients.
+    pub(super) fn safeguard(self) -> Option<Safeguard> {
+        Some(match self {
+            Mutant::NoDrainBeforeRegister => Safeguard::DrainBeforeRegister,
+            Mutant::NoConfirmAfterRegister => Safeguard::ConfirmAfterRegister,
+            Mutant::ClosedGatePasses => Safeguard::GateRefuses,
+            Mutant::NoSettle => Safeguard::SettleOnEviction,
+            Mutant::ScansWithoutSettle => Safeguard::SettleBeforeScan,
+            Mutant::UnlocksWithoutDrain => Safeguard::DrainBeforeUnlock,
+            Mutant::RekeysWithoutDrain => Safeguard::DrainBeforeRekey,
+            Mutant::DeletesWithoutDrain => Safeguard::DrainBeforeDelete,
+            Mutant::WritesAfterUnlock => Safeguard::OfferEndsTurn,
+            Mutant::AcceptsGrantTwice => Safeguard::GrantsOnce,
+            Mutant::LockLowersToken => Safeguard::TokensOnLun,
+            _ => return None,
+        })
+    }
+
     /// Lists the invariants of which the mutant must break one.
     pub fn harm(self) -> &'static [Invariant] {
         match self {
@@ -72,6 +92,9 @@ impl Mutant {
             | Mutant::ReclaimsDuringDeletion
             | Mutant::DeletionKeepsPools => &[Invariant::SegmentsHaveOneUse],
             Mutant::ReportsUnlinkedSegments => &[Invariant::NoLeak],
+            Mutant::RekeysWithoutDrain | Mutant::CoordinatorIgnoresToken => {
+                &[Invariant::ClaimsFence]
+            }
             Mutant::ResendsWithoutRekey => &[Invariant::WritesInOrder],
             Mutant::AbandonsPublishedFile => &[Invariant::FilesPersist],
             // The others let a write land late.

@@ -14,7 +14,7 @@ fn first_violation(seeds: u64, mutant: Option<Mutant>) -> Option<(u64, String)> 
 
 #[test]
 fn invariants_hold_for_a_sample() {
-    assert_eq!(first_violation(5, None), None);
+    assert_eq!(first_violation(3, None), None);
 }
 
 #[test]

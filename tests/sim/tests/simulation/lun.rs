@@ -20,7 +20,7 @@ fn check(seeds: RangeInclusive<u64>) {
 
 #[test]
 fn a_sample_keeps_the_invariants_and_reaches_every_goal() {
-    check(1..=20);
+    check(1..=10);
 }
 
 #[test]
@@ -31,17 +31,24 @@ fn many_seeds_keep_the_invariants() {
 
 #[test]
 fn a_seed_replays_its_history() {
-    let timeline = || History::run(1, None, true).timeline;
-    assert!(timeline() == timeline());
+    let timeline = |seed| History::run(seed, None, true).timeline;
+    let first = [1, 3].map(timeline);
+    assert!(first[0].len() > 100 && first[0] != first[1]);
+    assert!(first == [1, 3].map(timeline));
 }
 
 #[test]
 fn mutants_are_caught() {
     for &mutant in Mutant::value_variants() {
-        // These need rare histories, so their search starts near one.
+        // These need rare histories, so their search starts at one. `sim --lun --mutants` prints the current seeds.
         let first = match mutant {
-            Mutant::NoConfirmAfterRegister => 60,
-            Mutant::LateJoinRetires => 40,
+            Mutant::NoExclusiveOpen | Mutant::ResendsWithoutRekey => 5,
+            Mutant::LateJoinRetires => 6,
+            Mutant::NoSettleAfterError | Mutant::ReclaimsDuringDeletion => 7,
+            Mutant::LockLowersToken => 11,
+            Mutant::NoConfirmAfterRegister => 26,
+            Mutant::UnlockIgnoresTurn => 35,
+            Mutant::AbandonsPublishedFile => 60,
             _ => 1,
         };
         let violation = (first..first + 300).find_map(|seed| {

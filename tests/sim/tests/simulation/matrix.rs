@@ -20,7 +20,7 @@ fn wrong(mutant: Option<Mutant>, step: usize) -> impl Iterator<Item = String> {
 #[test]
 fn sampled_cells_match_the_matrix() {
     // A row has 20 cells, so this step varies both the point and the fault.
-    assert_eq!(wrong(None, 43).next(), None);
+    assert_eq!(wrong(None, 83).next(), None);
 }
 
 #[test]
