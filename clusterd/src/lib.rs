@@ -2,6 +2,7 @@
 //!
 //! | Module | Purpose | Layer |
 //! |---|---|---|
+//! | `grpc_methods` | Macros that implement gRPC services | Base |
 //! | [`clock`] | Boot time and wall time | Base |
 //! | `faults` | Broken optional parts and expiring certificates | Base |
 //! | [`fencing`] | Runs fence agents | Base |
@@ -64,6 +65,7 @@ mod fault_monitor;
 mod faults;
 pub mod fencing;
 mod file_restore;
+mod grpc_methods;
 mod history;
 pub mod host;
 pub mod host_stop;

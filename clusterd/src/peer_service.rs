@@ -82,8 +82,30 @@ fn node_of<T>(request: &Request<T>, says: u64) -> Result<NodeId, Status> {
     }
 }
 
-#[tonic::async_trait]
-impl Peer for PeerService {
+crate::grpc_methods::unary_service! {
+    impl Peer for PeerService;
+    heartbeat(HeartbeatRequest) -> HeartbeatReply;
+    propose(ProposeRequest) -> ProposeReply;
+    read_index(ReadIndexRequest) -> ReadIndexReply;
+    prepare_incoming(PrepareIncomingRequest) -> PrepareIncomingReply;
+    source_progress(SourceProgressRequest) -> SourceProgressReply;
+    join(JoinRequest) -> JoinReply;
+    join_check(JoinCheckRequest) -> JoinCheckReply;
+    host_facts(HostFactsRequest) -> HostFactsReply;
+    announce(AnnounceRequest) -> AnnounceReply;
+    log_end(LogEndRequest) -> LogEndReply;
+    let_through(LetThroughRequest) -> LetThroughReply;
+    renew(RenewRequest) -> RenewReply;
+    issuing_key(IssuingKeyRequest) -> IssuingKeyReply;
+    account_key(AccountKeyRequest) -> AccountKeyReply;
+    ping(PingRequest) -> PingReply;
+    share_load(ShareLoadRequest) -> ShareLoadReply;
+    link_test(LinkTestRequest) -> LinkTestReply;
+    storage_heartbeat(StorageHeartbeatRequest) -> StorageHeartbeatReply;
+    observed(ObservedRequest) -> ObservedReply;
+}
+
+impl PeerService {
     async fn heartbeat(
         &self,
         request: Request<HeartbeatRequest>,

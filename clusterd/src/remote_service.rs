@@ -150,8 +150,16 @@ async fn accept(
     })
 }
 
-#[tonic::async_trait]
-impl Remote for RemoteService {
+crate::grpc_methods::unary_service! {
+    impl Remote for RemoteService;
+    pair(PairRequest) -> PairReply;
+    exchange(RemoteMessage) -> RemoteMessage;
+    remote_incoming(RemoteIncomingRequest) -> PrepareIncomingReply;
+    remote_progress(MoveKey) -> SourceProgressReply;
+    read_file(ReadFileRequest) -> ReadFileReply;
+}
+
+impl RemoteService {
     async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairReply>, Status> {
         let member = self.member()?;
         let mut reply = PairReply::default();

@@ -90,56 +90,47 @@ macro_rules! grpc_service {
             }
         }
 
-        #[tonic::async_trait]
         impl $service for $handlers {
-            $(
-                async fn $unary(
-                    &self,
-                    request: tonic::Request<$unary_request>,
-                ) -> Result<tonic::Response<$unary_reply>, tonic::Status> {
+            $($crate::grpc_methods::grpc_method! {
+                fn $unary(service: &$handlers, request: $unary_request) -> $unary_reply {
                     let name = stringify!($unary_request).trim_end_matches("Request");
                     let (head, request) = $crate::admin::pipeline::split(request);
-                    let call = self.pipeline().enter(name, head, &request).await?;
-                    let reply = $handlers::$unary(self, &call.principal, request).await;
+                    let call = service.pipeline().enter(name, head, &request).await?;
+                    let reply = $handlers::$unary(service, &call.principal, request).await;
                     call.exit.reply(reply)
                 }
-            )*
+            })*
             $($(
                 type $down_stream = $crate::admin::service::Answers<$down_item>;
 
-                async fn $down(
-                    &self,
-                    request: tonic::Request<$down_request>,
-                ) -> Result<tonic::Response<Self::$down_stream>, tonic::Status> {
-                    let name = stringify!($down_stream).trim_end_matches("Stream");
-                    let (head, request) = $crate::admin::pipeline::split(request);
-                    let call = self.pipeline().enter(name, head, &request).await?;
-                    let replies = $handlers::$down(self, &call.principal, request).await;
-                    call.exit.stream(replies)
+                $crate::grpc_methods::grpc_method! {
+                    fn $down(service: &$handlers, request: $down_request) -> $crate::admin::service::Answers<$down_item> {
+                        let name = stringify!($down_stream).trim_end_matches("Stream");
+                        let (head, request) = $crate::admin::pipeline::split(request);
+                        let call = service.pipeline().enter(name, head, &request).await?;
+                        let replies = $handlers::$down(service, &call.principal, request).await;
+                        call.exit.stream(replies)
+                    }
                 }
             )*)?
-            $($(
-                async fn $up(
-                    &self,
-                    request: tonic::Request<tonic::Streaming<$up_request>>,
-                ) -> Result<tonic::Response<$up_reply>, tonic::Status> {
+            $($($crate::grpc_methods::grpc_method! {
+                fn $up(service: &$handlers, request: tonic::Streaming<$up_request>) -> $up_reply {
                     let name = stringify!($up_request).trim_end_matches("Request");
-                    let (call, request) = self.pipeline().enter_stream(name, request).await?;
-                    let reply = $handlers::$up(self, &call.principal, request).await;
+                    let (call, request) = service.pipeline().enter_stream(name, request).await?;
+                    let reply = $handlers::$up(service, &call.principal, request).await;
                     call.exit.reply(reply)
                 }
-            )*)?
+            })*)?
             $($(
                 type $both_stream = $crate::admin::service::Answers<$both_item>;
 
-                async fn $both(
-                    &self,
-                    request: tonic::Request<tonic::Streaming<$both_request>>,
-                ) -> Result<tonic::Response<Self::$both_stream>, tonic::Status> {
-                    let name = stringify!($both_stream).trim_end_matches("Stream");
-                    let (call, request) = self.pipeline().enter_stream(name, request).await?;
-                    let replies = $handlers::$both(self, &call.principal, request).await;
-                    call.exit.stream(replies)
+                $crate::grpc_methods::grpc_method! {
+                    fn $both(service: &$handlers, request: tonic::Streaming<$both_request>) -> $crate::admin::service::Answers<$both_item> {
+                        let name = stringify!($both_stream).trim_end_matches("Stream");
+                        let (call, request) = service.pipeline().enter_stream(name, request).await?;
+                        let replies = $handlers::$both(service, &call.principal, request).await;
+                        call.exit.stream(replies)
+                    }
                 }
             )*)?
         }

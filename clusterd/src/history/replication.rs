@@ -170,8 +170,14 @@ impl CopiesService {
     }
 }
 
-#[tonic::async_trait]
-impl HistoryCopies for CopiesService {
+crate::grpc_methods::unary_service! {
+    impl HistoryCopies for CopiesService;
+    store_tracks(StoreTracksRequest) -> StoreTracksReply;
+    compare_tracks(CompareTracksRequest) -> CompareTracksReply;
+    read_tracks(ReadTracksRequest) -> ReadTracksReply;
+}
+
+impl CopiesService {
     async fn store_tracks(
         &self,
         request: Request<StoreTracksRequest>,

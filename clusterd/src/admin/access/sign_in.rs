@@ -100,8 +100,13 @@ impl Proof<'_> {
     }
 }
 
-#[tonic::async_trait]
-impl Authentication for SignInService {
+crate::grpc_methods::unary_service! {
+    impl Authentication for SignInService;
+    sign_in_methods(SignInMethodsRequest) -> SignInMethodsReply;
+    sign_in(SignInRequest) -> SignInReply;
+}
+
+impl SignInService {
     async fn sign_in_methods(
         &self,
         _: Request<SignInMethodsRequest>,
