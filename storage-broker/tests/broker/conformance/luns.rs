@@ -1,16 +1,22 @@
 //! Fixtures for shared LUNs: a broker for each of two hosts, and a stand-in for the cluster's log.
 //!
-//! The ignored tests need the targets of `tests/san/lab`: `cargo xtask fence lun`.
+//! The mock array needs only a C compiler. The ignored tests need the targets of `tests/san/lab`: `cargo xtask fence lun`.
 
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_model::storage::lun::{HostKey, LunRecord};
 use cluster_model::{LogIndex, NodeId};
+use host_util::testing::{PATIENCE, wait_until_blocking};
+use proto::broker::broker_client::BrokerClient;
 use proto::broker::lun_message::Message;
 use proto::broker::luns_client::LunsClient;
 use proto::broker::{self as wire};
+use test_servers::array::Array;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -22,8 +28,21 @@ const CLUSTER: &str = "0f1e2d3c-0000-4000-8000-000000000001";
 
 type Log = watch::Sender<BTreeMap<u64, LunRecord>>;
 
+/// The storage behind the LUNs.
+enum Target {
+    File,
+    /// The targets of `tests/san/lab`.
+    Lab,
+    Mock(Array),
+}
+
+/// The names of the old host and the new one, in the lab and at the mock array.
+const HOSTS: [&str; 2] = ["n1", "n2"];
+
 struct Host {
-    broker: Daemon,
+    _broker: tokio::process::Child,
+    socket: PathBuf,
+    _directory: tempfile::TempDir,
     /// The host's address of each volume.
     urls: Vec<String>,
     /// While this is set, its broker hears nothing from the log.
@@ -34,7 +53,7 @@ struct Luns {
     /// The old host, then the new one.
     hosts: [Host; 2],
     log: Log,
-    is_in_lab: bool,
+    target: Target,
     is_whole: bool,
 }
 
@@ -47,14 +66,32 @@ fn volume(url: &str, class: &str) -> Option<wire::Volume> {
 }
 
 impl Host {
+    fn start(name: &str, urls: &[String], target: &Target) -> Host {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("broker.sock");
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_storage-broker"));
+        command.args(["serve", "--socket"]).arg(&socket);
+        if let Target::Mock(array) = target {
+            command.envs(array.environment(name));
+        }
+        let broker = command.kill_on_drop(true).spawn().unwrap();
+        wait_until_blocking("the broker", || Ok(UnixStream::connect(&socket).ok())).unwrap();
+        Host {
+            _broker: broker,
+            socket,
+            _directory: directory,
+            urls: urls.into(),
+            is_frozen: watch::Sender::new(false),
+        }
+    }
+
     async fn adopt(&mut self, number: usize, swaps: u32) -> wire::AdoptVolumeReply {
         let request = wire::AdoptVolumeRequest {
             volume: volume(&self.urls[number], ""),
             volume_uuid: uuid::Uuid::new_v4().to_string(),
             swaps,
         };
-        self.broker
-            .client
+        BrokerClient::new(proto::unix::channel(self.socket.clone()))
             .adopt_volume(request)
             .await
             .unwrap()
@@ -64,7 +101,7 @@ impl Host {
     /// Does the work of `clusterd`, and returns once the broker has attached the volumes.
     async fn attach(&self, node: u64, log: Log, adopted: Arc<[wire::AdoptVolumeReply]>) {
         let (updates, queue) = mpsc::unbounded_channel();
-        let mut client = LunsClient::new(proto::unix::channel(self.broker.args().socket));
+        let mut client = LunsClient::new(proto::unix::channel(self.socket.clone()));
         let mut messages = client
             .attach(UnboundedReceiverStream::new(queue))
             .await
@@ -134,32 +171,31 @@ impl Host {
 
 impl Luns {
     /// `urls` has the addresses of the volumes on the old host and on the new one.
-    async fn new(urls: [Vec<String>; 2], is_in_lab: bool) -> Luns {
-        let host = async |urls: &Vec<String>| Host {
-            broker: Daemon::start().await,
-            urls: urls.clone(),
-            is_frozen: watch::Sender::new(false),
-        };
+    fn new(urls: [Vec<String>; 2], target: Target) -> Luns {
         Luns {
-            hosts: [host(&urls[0]).await, host(&urls[1]).await],
+            hosts: [0, 1].map(|at| Host::start(HOSTS[at], &urls[at], &target)),
             log: Log::default(),
-            is_in_lab,
+            target,
             is_whole: urls[0].len() > 1,
         }
     }
 
     /// The lab's LUN of this name, on n1 and n2.
-    async fn in_lab(name: &str) -> Luns {
-        Luns::new(
-            ["n1", "n2"].map(|host| vec![format!("lun:/run/san/{host}/{name}")]),
-            true,
-        )
-        .await
+    fn in_lab(name: &str) -> Luns {
+        let urls = HOSTS.map(|host| vec![format!("lun:/run/san/{host}/{name}")]);
+        Luns::new(urls, Target::Lab)
     }
 
-    fn san(&self, arguments: &str) {
-        let status = Command::new("san").args(arguments.split(' ')).status();
-        assert!(status.unwrap().success(), "san {arguments}");
+    /// Injects a fault, given as the arguments of `tests/san/san` and as its equivalent at the mock array.
+    fn inject(&self, arguments: &str, mock: impl FnOnce(&Array)) {
+        match &self.target {
+            Target::File => {}
+            Target::Lab => {
+                let status = Command::new("san").args(arguments.split(' ')).status();
+                assert!(status.unwrap().success(), "san {arguments}");
+            }
+            Target::Mock(array) => mock(array),
+        }
     }
 }
 
@@ -210,7 +246,7 @@ impl Fixture for Luns {
     }
 
     fn has_server(&self) -> bool {
-        self.is_in_lab
+        !matches!(self.target, Target::File)
     }
 
     fn freeze_old_host(&self, is_frozen: bool) -> bool {
@@ -219,29 +255,29 @@ impl Fixture for Luns {
     }
 
     fn set_stalled(&self, is_stalled: bool) {
-        self.san(if is_stalled { "cut n1" } else { "restore n1" });
-    }
-
-    fn disconnect(&self) {
-        self.san("reconnect n1");
-    }
-
-    fn delay_writes(&self, is_delayed: bool) {
-        if self.is_in_lab {
-            self.san(if is_delayed {
-                "delay-writes 1500"
-            } else {
-                "delay-writes 0"
-            });
+        match is_stalled {
+            true => self.inject("cut n1", |array| array.cut("n1")),
+            false => self.inject("restore n1", |array| array.release("n1")),
         }
     }
 
+    fn disconnect(&self) {
+        self.inject("reconnect n1", |array| array.reconnect("n1"));
+    }
+
+    fn delay_writes(&self, is_delayed: bool) {
+        let delay_ms = if is_delayed { 1_500 } else { 0 };
+        self.inject(&format!("delay-writes {delay_ms}"), |array| {
+            array.set_write_delay(Duration::from_millis(delay_ms))
+        });
+    }
+
     async fn restart(&mut self) {
-        self.san("restart-target");
+        self.inject("restart-target", Array::restart);
     }
 }
 
-async fn on_file(directory: &tempfile::TempDir) -> Luns {
+fn on_file(directory: &tempfile::TempDir) -> Luns {
     let paths = ["lun", "link"].map(|name| directory.path().join(name));
     std::fs::File::create(&paths[0])
         .unwrap()
@@ -249,19 +285,19 @@ async fn on_file(directory: &tempfile::TempDir) -> Luns {
         .unwrap();
     std::os::unix::fs::symlink(&paths[0], &paths[1]).unwrap();
     let urls = paths.map(|path| vec![format!("lun:{}", path.display())]);
-    Luns::new(urls, false).await
+    Luns::new(urls, Target::File)
 }
 
 #[tokio::test]
 async fn lun_file() {
     let directory = tempfile::tempdir().unwrap();
-    cases::run_all(on_file(&directory).await, "none").await;
+    cases::run_all(on_file(&directory), "none").await;
 }
 
 #[tokio::test]
 async fn lun_file_of_an_idle_guest_is_locked_again_before_the_quorum_is_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut luns, mut broker) = (on_file(&directory).await, Daemon::start().await);
+    let (mut luns, mut broker) = (on_file(&directory), Daemon::start().await);
     luns.certify(&mut broker).await;
     let [place, _] = luns.places();
     let (url, path) = (&place.old_host, place.path);
@@ -281,21 +317,35 @@ async fn lun_file_of_an_idle_guest_is_locked_again_before_the_quorum_is_lost() {
         luns.freeze_old_host(true);
         disk.write(4 << 20, vec![2; 4096].into()).await.unwrap();
     };
-    let limit = std::time::Duration::from_secs(60);
-    tokio::time::timeout(limit, usable).await.unwrap();
+    tokio::time::timeout(PATIENCE, usable).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lun_mock_array() {
+    let array = Array::start(&HOSTS, &[("lun", 2 << 30)]);
+    let urls = HOSTS.map(|host| vec![format!("lun:/dev/mock/{host}/lun")]);
+    cases::run_all(Luns::new(urls, Target::Mock(array)), "scsi-pr").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_mock_array() {
+    let array = Array::start(&HOSTS, &[("disk", 64 << 20), ("neighbor", 64 << 20)]);
+    let url = |host, name| format!("dev:/dev/mock/{host}/{name}?fence=scsi-pr");
+    let urls = HOSTS.map(|host| vec![url(host, "disk"), url(host, "neighbor")]);
+    cases::run_all(Luns::new(urls, Target::Mock(array)), "scsi-pr").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the SAN lab"]
 async fn lun_lio() {
-    cases::run_all(Luns::in_lab("lun512").await, "scsi-pr").await;
+    cases::run_all(Luns::in_lab("lun512"), "scsi-pr").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the SAN lab"]
 async fn lun_sample_lio_4k() {
     let cases = [Case::AfterEviction(Write::Discard), Case::Queued];
-    cases::run(Luns::in_lab("lun4k").await, "scsi-pr", &cases).await;
+    cases::run(Luns::in_lab("lun4k"), "scsi-pr", &cases).await;
 }
 
 /// `tgt` forgets its reservations at a restart, and lets an evicted host discard.
@@ -303,7 +353,7 @@ async fn lun_sample_lio_4k() {
 #[ignore = "needs the SAN lab"]
 async fn lun_sample_tgt_is_not_certified() {
     let cases = [Case::AfterEviction(Write::Discard), Case::IgnoredLease];
-    cases::run(Luns::in_lab("tgt").await, "none", &cases).await;
+    cases::run(Luns::in_lab("tgt"), "none", &cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -314,6 +364,6 @@ async fn dev_reserved() {
         let path = std::fs::canonicalize(format!("/run/san/{host}/{name}")).unwrap();
         format!("dev:{}?fence=scsi-pr", path.display())
     };
-    let urls = ["n1", "n2"].map(|host| vec![url(host, "lun512"), url(host, "disk")]);
-    cases::run_all(Luns::new(urls, true).await, "scsi-pr").await;
+    let urls = HOSTS.map(|host| vec![url(host, "lun512"), url(host, "disk")]);
+    cases::run_all(Luns::new(urls, Target::Lab), "scsi-pr").await;
 }
