@@ -44,6 +44,8 @@ enum Guest {
     Cloud,
     /// For QEMU: a small stand-in for a cloud image, with DHCP and an SSH server.
     Ssh,
+    /// For QEMU: a Linux that commits to SQLite, and acknowledges each commit on its console.
+    Database,
     /// The root file system of the acceptance test's hosts (needs root and mmdebstrap).
     Host,
     /// Debian 12's QEMU, unpacked next to the installed version.
@@ -78,6 +80,7 @@ pub fn run(args: &GuestArgs) -> anyhow::Result<()> {
         Guest::Pc => pc::WORKER.folder(&cache),
         Guest::Cloud => pc::CLOUD.folder(&cache),
         Guest::Ssh => pc::SSH.folder(&cache),
+        Guest::Database => pc::DATABASE.folder(&cache),
         Guest::Host => pc::HOST.folder(&cache),
         Guest::OldQemu => pc::OLD_QEMU.folder(&cache),
         Guest::Knfsd => pc::KNFSD.folder(&cache),

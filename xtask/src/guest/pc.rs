@@ -49,6 +49,13 @@ pub const SSH: Recipe = Recipe {
     ingredients: &["common.sh", "ssh-init"],
 };
 
+/// A Linux that commits to SQLite.
+pub const DATABASE: Recipe = Recipe {
+    name: "database",
+    script: "database.sh",
+    ingredients: &["common.sh", "database-init", "ledger.c"],
+};
+
 /// Debian's kernel NFS server.
 pub const KNFSD: Recipe = Recipe {
     name: "knfsd",
