@@ -25,6 +25,7 @@ mod readiness_timer;
 mod report;
 mod step_error;
 pub mod summary;
+mod test_guest;
 mod view;
 
 pub use summary::put_together;

@@ -220,7 +220,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".baton.admin.v1.NodeView.incarnation",
         "#[serde(with = \"crate::words::number\")]",
     );
-    // Replies never set these, and older clients refuse unknown keys in backups and VM files.
+    // Replies rarely set these, and older clients refuse unknown keys in backups and VM files.
     for field in ["SelfCheckBoot.overwrite_disks", "NicSpec.mac_generated"] {
         config = config.field_attribute(
             format!(".baton.admin.v1.{field}"),

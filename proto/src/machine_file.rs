@@ -50,6 +50,9 @@ pub const VERSION_WITH_LIMITS: u32 = 8;
 /// The version for a VM with a backed disk: an older monitor would take its file for complete.
 pub const VERSION_WITH_BACKING: u32 = 9;
 
+/// The error that a monitor logs when it exits because of [`MachineFile::needs_blank_disk`].
+pub const DISK_HAS_DATA: &str = "the test guest would overwrite data on disk 0";
+
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineFile {
@@ -89,6 +92,9 @@ pub struct MachineFile {
     /// Serve the disks over NBD instead of running the guest.
     #[serde(default, skip_serializing_if = "is_false")]
     pub exported: bool,
+    /// Exit with [`DISK_HAS_DATA`] if the test guest would overwrite data other than its own.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub needs_blank_disk: bool,
     /// The file that the self-checking guest's flushed numbers are appended to.
     #[serde(default)]
     pub witness: Option<PathBuf>,

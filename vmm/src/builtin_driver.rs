@@ -1,5 +1,6 @@
 //! Implements `monitor-core`'s `Hypervisor` trait for the built-in VMM.
 
+mod blank_disk;
 mod memory;
 pub mod platform;
 mod post_copy;

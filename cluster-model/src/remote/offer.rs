@@ -24,6 +24,8 @@ impl ClusterState {
         let node = self.node(self.may_export(vm, target)?)?;
         let with_uuid = |spec: &VmSpec| VmSpec {
             uuid: Some(vm.uuid()),
+            // A destination at an older level could not read it.
+            overwrite_disks: false,
             ..spec.clone()
         };
         let volumes = vm.files().filter_map(|file| self.volumes.get(&file.volume));

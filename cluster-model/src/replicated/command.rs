@@ -102,7 +102,7 @@ pub enum ReleaseReason {
     PathLost,
     /// The post-copy source was lost before all memory arrived. Writes may be outstanding. The VM is restarted.
     MemoryLost(String),
-    /// After a recovery, a disk may belong to another VM. An administrator must decide.
+    /// A disk may belong to another VM, or has data that the test guest would overwrite. An administrator must decide.
     NotItsDisks(String),
 }
 

@@ -19,7 +19,7 @@ pub(super) mod spec;
 pub(super) mod test_guest;
 pub(super) mod validation;
 
-use cluster_model::replicated::level::{GUEST_TIMEOUTS, IDENTITY, TRASH};
+use cluster_model::replicated::level::{BLANK_TEST_DISKS, GUEST_TIMEOUTS, IDENTITY, TRASH};
 use cluster_model::{
     Command, Desired, DiskSpec, NodeId, Outcome, TrashCommand, Vm, VmId, VmSpec, VmUuid,
 };
@@ -118,8 +118,11 @@ impl AdminService {
         mac_addresses::assign(&state, &mut spec);
         san::complete(&mut spec, None);
         spec::generate_cloud_init(&mut spec)?;
-        let needs_blank_disks = test_guest::needs_blank_disks(&spec);
+        // A recovered VM has a UUID and brings its own disks. Its start checks their contents.
+        let is_recovered = spec.uuid.is_some() && state.level >= BLANK_TEST_DISKS;
+        let needs_blank_disks = test_guest::needs_blank_disks(&spec) && !is_recovered;
         let (mut spec, mut disks) = spec::parse(spec::with_revision(spec, &state, None))?;
+        spec.overwrite_disks &= state.level >= BLANK_TEST_DISKS;
         if state.level >= IDENTITY {
             spec.uuid
                 .get_or_insert_with(|| VmUuid(uuid::Uuid::new_v4().as_u128()));

@@ -87,7 +87,8 @@ pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ende
         answer = match executor.step(flow.act(), step).await {
             Ok(answer) => answer,
             Err(error) => {
-                let failure = executor.explain_missing_file(flow.act(), error.failure());
+                let failure = executor.explain_disk_with_data(flow.act(), error.failure());
+                let failure = executor.explain_missing_file(flow.act(), failure);
                 Answer::Failed(failure.await)
             }
         };

@@ -343,6 +343,7 @@ pub fn write(
         free_pages: state.level >= FREE_PAGES,
         discards: state.level >= DISCARDS,
         exported: vm.exported,
+        needs_blank_disk: incoming.is_none() && vm.needs_blank_disk(state.level),
         witness: vm.spec.witness.as_ref().map(Into::into),
         on_isolation: vm.spec.on_isolation,
         on_reboot: vm.spec.on_reboot,

@@ -148,6 +148,8 @@ pub fn create(called: &str, disks: Vec<DiskSpec>, on_isolation: OnIsolation) -> 
         name: name(called),
         spec: VmSpec {
             on_isolation,
+            // Like most guests, it then starts its monitor in parallel with the claim.
+            overwrite_disks: true,
             ..VmSpec::new(
                 1,
                 1_024,

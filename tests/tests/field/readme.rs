@@ -16,16 +16,27 @@ exec /usr/bin/ssh -F none -i "$HOME/.ssh/id_ed25519" -o "UserKnownHostsFile=$HOM
   -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@" 'echo $(id -un)@$(hostname) $(cat /proc/sys/kernel/random/boot_id)'
 "#;
 
-/// A user's home directory, with a key, and with replacements for `curl` and `ssh`.
-struct Home(tempfile::TempDir);
+/// A user's home directory, with a key, and with replacements for `curl` and `ssh`. It also stands for the clone, so
+/// the programs are only in its `target/debug`.
+struct Home {
+    folder: tempfile::TempDir,
+    /// The `export` commands so far, because each line runs in a new shell.
+    exports: String,
+}
 
 impl Home {
     fn new(image: &Path) -> anyhow::Result<Home> {
-        let home = Home(tempfile::tempdir()?);
-        home.run("mkdir bin .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")?;
+        let home = Home {
+            folder: tempfile::tempdir()?,
+            exports: String::new(),
+        };
+        home.run("mkdir bin target .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")?;
+        let clusterctl = program("clusterctl")?;
+        let programs = clusterctl.parent().context("a directory")?;
+        std::os::unix::fs::symlink(programs, home.folder.path().join("target/debug"))?;
         let curl = format!("#!/bin/sh\nexec cp '{}' \"$2\"\n", image.display());
         for (name, script) in [("curl", curl.as_str()), ("ssh", SSH)] {
-            let path = home.0.path().join("bin").join(name);
+            let path = home.folder.path().join("bin").join(name);
             std::fs::write(&path, script)?;
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
         }
@@ -34,16 +45,11 @@ impl Home {
 
     /// Runs a line in a shell, and returns its output.
     fn run(&self, line: &str) -> anyhow::Result<String> {
-        let (home, clusterctl) = (self.0.path(), program("clusterctl")?);
-        let programs = clusterctl.parent().context("a directory")?.display();
-        let path = format!(
-            "{}/bin:{programs}:{}",
-            home.display(),
-            std::env::var("PATH")?
-        );
+        let home = self.folder.path();
+        let path = format!("{}/bin:{}", home.display(), std::env::var("PATH")?);
         let kept = std::env::vars().filter(|(name, _)| name.starts_with("BATON_"));
         let output = Command::new("sh")
-            .args(["-c", line])
+            .args(["-c", &format!("{}{line}", self.exports)])
             .current_dir(home)
             .env_clear()
             .envs(kept)
@@ -70,9 +76,17 @@ fn tour(image: &Path) -> anyhow::Result<()> {
     let (_, section) = README.split_once("## Try a real guest").context("a tour")?;
     let (_, block) = section.split_once("```sh\n").context("commands")?;
     let (block, _) = block.split_once("```").context("their end")?;
-    let (home, mut printed, mut logins) = (Home::new(image)?, None, Vec::new());
+    let (mut home, mut printed, mut logins) = (Home::new(image)?, None, Vec::new());
     for line in block.lines() {
         let output = home.run(line)?;
+        if line.starts_with("export ") {
+            home.exports += &format!("{line}\n");
+            let found = home.run("command -v clusterctl")?;
+            ensure!(Path::new(&found).starts_with(home.folder.path()), "{found}");
+        }
+        if line.starts_with("clusterctl vm create") {
+            ensure!(output.contains("web runs on n1"), "{line}: {output}");
+        }
         if let Some((_, command)) = output.split_once(": ssh ") {
             printed = command.lines().next().map(|rest| format!("ssh {rest}"));
         }
@@ -95,7 +109,7 @@ fn tour(image: &Path) -> anyhow::Result<()> {
         "{listeners}"
     );
     home.run("clusterctl dev down")?;
-    let left = clusterctl::local::processes_of(home.0.path());
+    let left = clusterctl::local::processes_of(home.folder.path());
     ensure!(left.is_empty(), "processes remain: {left:?}");
     Ok(())
 }

@@ -93,6 +93,10 @@ pub async fn build(
     let copies = open_copies(spec, &local_disks).await?;
     let disks = open_disks_on(&[], spec, (local_disks, local_snapshots, &handed)).await?;
     let file = spec.file();
+    if let Some(disk) = disks.first().filter(|_| file.needs_blank_disk) {
+        let checked = super::blank_disk::require(&**disk).await;
+        checked.map_err(BuildError::Pc)?;
+    }
     if images.is_none() && matches!(file.boot, Boot::Linux { .. }) {
         tracing::warn!(
             "cannot read the kernel or initramfs on this node; a guest reboot will restart the VM"

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, OnEnd, OnIsolation,
-    SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmState, VolumeListRequest,
+    Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, NodeListRequest,
+    OnEnd, OnIsolation, SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmStartRequest, VmState,
+    VolumeListRequest,
 };
 
 use super::cloud_init::CloudInitArgs;
@@ -90,7 +91,8 @@ pub struct CreateArgs {
     #[arg(long, requires = "kernel", default_value = "console=ttyS0")]
     cmdline: String,
     /// Run Baton's self-checking test guest, which OVERWRITES its disks. This is the default only for a VM with blank disks and no
-    /// boot option; a VM with an existing file, an image or a device boots from that disk.
+    /// boot option; a VM with an existing file, an image or a device boots from that disk. Without this option, the test guest
+    /// does not start once its disk contains other data.
     #[arg(long, conflicts_with = "kernel")]
     self_check: bool,
     /// Memory that the self-checking guest writes and verifies, in MiB. Default: half of the VM's
@@ -156,6 +158,9 @@ pub struct CreateArgs {
     /// Create the VM without starting it.
     #[arg(long)]
     no_start: bool,
+    /// Start the VM on this node, if the node can run it. Default: the most suitable node.
+    #[arg(long, value_name = "NODE", conflicts_with = "no_start")]
+    on: Option<String>,
     #[command(flatten)]
     scheduling: SchedulingArgs,
 }
@@ -208,11 +213,8 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
             ));
         }
         (true, None) => Boot::Disk(DiskBoot {
-            firmware: profile.firmware.into(),
-            tpm: profile.is_windows,
-            local_time: profile.is_windows,
             cloud_init,
-            ..DiskBoot::default()
+            ..devices::disk_boot(&profile)
         }),
         (false, Some(kernel)) => Boot::Linux(LinuxBoot {
             kernel: kernel.clone(),
@@ -380,8 +382,35 @@ pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
     OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
 }
 
+/// Refuses a mistyped node before an image is uploaded or the VM exists.
+async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
+    let name = text.strip_prefix("node/").unwrap_or(text);
+    let reply = connection.api.node_list(NodeListRequest {}).await?;
+    if reply.get_ref().nodes.iter().any(|node| node.name == name) {
+        return Ok(());
+    }
+    Err(CliError::Refused {
+        code: "E-NOTFOUND".into(),
+        message: format!("there is no node {name}; try: clusterctl node list"),
+    })
+}
+
+/// Describes a new VM. A user who did not ask for the test guest learns how to get another one.
+fn created_text(name: &str, spec: &VmSpec) -> String {
+    let mut text = format!("✔ created {name} with {}", super::show::guest_kind(spec));
+    if matches!(&spec.boot, Some(Boot::SelfCheck(guest)) if !guest.overwrite_disks) {
+        text += &format!(
+            "\n  to boot an operating system instead: clusterctl vm set {name} --os linux"
+        );
+    }
+    text
+}
+
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    if let Some(node) = &args.on {
+        require_node(&mut connection, node).await?;
+    }
     let on_device = has_device(&mut connection, args).await?;
     let mut spec = spec(args, on_device)?;
     args.san.apply(&mut spec);
@@ -401,30 +430,38 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     if spec.scheduling.is_some() {
         connection.require_scheduler().await?;
     }
+    let created = created_text(&args.name, &spec);
     let request = VmCreateRequest {
         change: c.change(),
         name: args.name.clone(),
         spec: Some(spec),
-        start: !args.no_start,
+        // Only a separate start can name a node.
+        start: !args.no_start && args.on.is_none(),
     };
     let reply = connection.api.vm_create(request).await?.into_inner();
-    for warning in reply.vm.iter().flat_map(|vm| &vm.warnings) {
+    let vm = reply.vm.unwrap_or_default();
+    for warning in &vm.warnings {
         eprintln!("warning: {}", user_text::escape::line(warning));
     }
     if let Some(warning) = access_warning {
         eprintln!("warning: {warning}");
     }
     if args.no_start {
-        let vm = reply.vm.unwrap_or_default();
         let vm = super::disks::await_files(c, &mut connection, vm).await?;
-        match c.output {
-            Format::Json => output::json(&vm)?,
-            Format::Table => output::text(format!(
-                "✔ created {}; to start it: clusterctl vm start {}",
-                args.name, args.name
-            ))?,
-        }
-        return Ok(ExitCode::SUCCESS);
+        let hint = format!("to start it: clusterctl vm start {}", args.name);
+        return c.print(&vm, format!("{created}\n  {hint}"));
+    }
+    if c.output == Format::Table {
+        output::text(created)?;
+    }
+    if let Some(node) = &args.on {
+        let request = VmStartRequest {
+            change: c.change_of("start"),
+            name: args.name.clone(),
+            node: node.clone(),
+            skip_admission: false,
+        };
+        connection.api.vm_start(request).await?;
     }
     await_and_print(c, &mut connection, &args.name, VmState::Running).await
 }

@@ -109,6 +109,11 @@ impl QemuArgs {
         *self != QemuArgs::default()
     }
 
+    /// Whether the options name an operating system or a firmware.
+    pub(super) fn select_a_guest(&self) -> bool {
+        self.os.is_some() || self.firmware.is_some()
+    }
+
     /// Applies the options. Local files that they name are imported to `volume`.
     pub async fn apply(
         &self,
@@ -162,6 +167,16 @@ impl QemuArgs {
             );
         }
         Ok(())
+    }
+}
+
+/// The default way to boot an operating system of this profile.
+pub(super) fn disk_boot(profile: &Profile) -> DiskBoot {
+    DiskBoot {
+        firmware: profile.firmware.into(),
+        tpm: profile.is_windows,
+        local_time: profile.is_windows,
+        ..DiskBoot::default()
     }
 }
 

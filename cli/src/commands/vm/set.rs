@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
 use super::create::{hot_guest, on_end, transport};
@@ -66,8 +67,9 @@ pub struct SetArgs {
     /// Add a disk, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
     add_disk: Vec<Disk>,
-    /// Allow the self-checking test guest to overwrite added disks that have contents.
-    #[arg(long, requires = "add_disk")]
+    /// Allow the self-checking test guest to OVERWRITE disks that have contents. To boot from such a disk instead, use
+    /// --os or --firmware.
+    #[arg(long, conflicts_with_all = ["os", "firmware"])]
     self_check: bool,
     /// Detach a disk, by its number in `vm show` or its file name. The file is kept.
     #[arg(long, value_name = "NUMBER|FILE")]
@@ -187,12 +189,19 @@ impl SetArgs {
         spec: &mut VmSpec,
     ) -> Result<(), CliError> {
         let volume = spec.disks.first().map(|disk| disk.volume.clone());
+        if self.pc.select_a_guest() && matches!(spec.boot, Some(Boot::SelfCheck(_))) {
+            let profile = Profile::of(self.pc.os.unwrap_or_default());
+            spec.boot = Some(Boot::Disk(devices::disk_boot(&profile)));
+        }
         if self.pc.are_given() {
             self.pc
                 .apply(c, connection, qemu_config(spec)?, volume.as_deref())
                 .await?;
         }
-        if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
+        // An added disk with contents needs the option, even if the VM has the permission for its other disks.
+        if let Some(Boot::SelfCheck(guest)) = &mut spec.boot
+            && (self.self_check || !self.add_disk.is_empty())
+        {
             guest.overwrite_disks = self.self_check;
         }
         self.san.apply(spec)?;
@@ -281,7 +290,7 @@ impl SetArgs {
 
 /// The MAC addresses of removed NICs that the cloud-init network configuration still names.
 fn removed_static_nics(before: &VmSpec, after: &VmSpec) -> Vec<String> {
-    let Some(proto::admin::vm_spec::Boot::Disk(boot)) = &after.boot else {
+    let Some(Boot::Disk(boot)) = &after.boot else {
         return Vec::new();
     };
     let config = boot

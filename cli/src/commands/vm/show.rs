@@ -1,7 +1,7 @@
 //! Formats VMs for `vm list` and `vm show`.
 
-use proto::admin::VmView;
 use proto::admin::vm_spec::Boot;
+use proto::admin::{VmSpec, VmView};
 
 use super::changes;
 use super::devices::describe_nic;
@@ -30,6 +30,20 @@ pub(super) fn row(vm: &VmView) -> Vec<String> {
     ]
 }
 
+/// Names the kind of guest that a VM runs.
+pub(super) fn guest_kind(spec: &VmSpec) -> String {
+    match &spec.boot {
+        Some(Boot::SelfCheck(_)) => {
+            "the self-checking test guest, which overwrites its first disk".to_owned()
+        }
+        Some(Boot::Linux(_)) => "a directly booted Linux kernel".to_owned(),
+        Some(Boot::Disk(pc)) => {
+            format!("an operating system, booted by {} firmware", pc.firmware())
+        }
+        None => "a guest that this release of clusterctl does not know".to_owned(),
+    }
+}
+
 pub(super) fn describe(vm: &VmView) -> String {
     let mut lines = vec![
         format!(
@@ -52,6 +66,7 @@ pub(super) fn describe(vm: &VmView) -> String {
             vm.token, vm.since_index, vm.cause, vm.desired
         ),
     ];
+    lines.extend((vm.spec.iter()).map(|spec| format!("guest        {}", guest_kind(spec))));
     let tags = vm.spec.as_ref().map_or(&[][..], |spec| &spec.tags);
     if !tags.is_empty() {
         lines.push(format!("tags         {}", tags.join(", ")));
@@ -256,7 +271,7 @@ fn hardware(vm: &VmView) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{DiskSpec, LeaseView, VmSpec};
+    use proto::admin::{DiskSpec, LeaseView};
 
     use super::*;
 

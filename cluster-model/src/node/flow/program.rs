@@ -149,10 +149,12 @@ impl Flow {
                 }
                 ops.extend(self.make_files(machine, token));
                 // Before its first permit a monitor only looks up its disks, so it can start in parallel with the
-                // claim. A monitor that loads NVRAM or saved memory must wait until the disks are claimed and settled,
-                // because the previous owner could still change that data.
+                // claim. A monitor that loads NVRAM or saved memory, or checks a disk's contents, must wait until the
+                // disks are claimed and settled, because the previous owner could still change that data.
                 let resumes = machine.resumes_from.is_some();
-                let reads = resumes || machine.pc().is_some_and(QemuConfig::has_nvram);
+                let reads = resumes
+                    || machine.pc().is_some_and(QemuConfig::has_nvram)
+                    || machine.needs_blank_disk(self.state.level);
                 let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
                 ops.extend((!reads || !claims).then_some(Op::Build(token, None)));
                 if claims {

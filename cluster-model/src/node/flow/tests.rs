@@ -160,6 +160,8 @@ fn name(step: &Step) -> String {
 fn taken_over() -> (World, VmId, Token) {
     let mut world = World::new(3, 4_096);
     let vm = world.create("a", 64);
+    let known = world.state.vms.get_mut(&vm).expect("it is there");
+    known.spec.overwrite_disks = true;
     world.start(vm, D);
     world.lose(D);
     let token = world.start(vm, S);
@@ -191,7 +193,7 @@ fn good(
 }
 
 #[test]
-fn nvram_and_saved_memory_load_after_claim() {
+fn monitors_that_read_disks_start_after_the_claim() {
     let steps_when = |change: fn(&mut crate::Vm)| {
         let (mut world, vm, token) = taken_over();
         change(world.state.vms.get_mut(&vm).expect("it is there"));
@@ -201,6 +203,11 @@ fn nvram_and_saved_memory_load_after_claim() {
         bench.steps.join(", ")
     };
     let steps = steps_when(|vm| vm.spec = crate::testing::pc(|pc| pc.tpm = true));
+    assert!(
+        steps.contains("verify, build, built, confirm, run"),
+        "{steps}"
+    );
+    let steps = steps_when(|vm| vm.spec.overwrite_disks = false);
     assert!(
         steps.contains("verify, build, built, confirm, run"),
         "{steps}"

@@ -35,6 +35,7 @@ levels! {
         scheduling = SCHEDULER,
         protected = DELETION_PROTECTION,
         notes = NOTES,
+        overwrite_disks = BLANK_TEST_DISKS,
     }
     struct DiskSpec = FIRST {
         volume, path, size_bytes, source,

@@ -14,6 +14,7 @@ use super::power_actions::PowerRequests;
 use super::qemu_config::{NicModel, QemuConfig, is_default};
 use super::scheduling::SchedulingPolicy;
 use super::{Leftover, Snapshot};
+use crate::feature_levels::BLANK_TEST_DISKS;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::replicated::cpu::{CpuFeatures, CpuModel};
 use crate::replicated::event::Event;
@@ -169,6 +170,9 @@ pub struct VmSpec {
     /// Free text for people, of any number of lines.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub notes: String,
+    /// Allows the test guest to start on a disk that contains other data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overwrite_disks: bool,
 }
 
 impl VmSpec {
@@ -194,6 +198,7 @@ impl VmSpec {
             scheduling: SchedulingPolicy::default(),
             protected: false,
             notes: String::new(),
+            overwrite_disks: false,
         }
     }
 
@@ -220,6 +225,7 @@ impl VmSpec {
             scheduling: wanted.scheduling,
             protected: wanted.protected,
             notes: wanted.notes.clone(),
+            overwrite_disks: wanted.overwrite_disks,
             ..self.clone()
         }
     }
@@ -549,6 +555,14 @@ impl Vm {
     pub fn files(&self) -> impl Iterator<Item = &Disk> {
         let snapshots = self.snapshots.iter().flat_map(|known| &known.files);
         self.disks.iter().chain(snapshots)
+    }
+
+    /// Whether a start must first check that the test guest would overwrite nothing but its own blocks. Below the
+    /// `level` that stores [`VmSpec::overwrite_disks`], nobody could allow a start that the check refuses.
+    pub fn needs_blank_disk(&self, level: u32) -> bool {
+        let runs_test_guest = matches!(self.spec.boot, Boot::SelfCheck { .. }) && !self.exported;
+        let is_allowed = self.spec.overwrite_disks || level < BLANK_TEST_DISKS;
+        runs_test_guest && !is_allowed && !self.disks.is_empty()
     }
 
     /// Whether all disk files exist.

@@ -4707,7 +4707,7 @@ export interface components {
              * @description The rate at which it writes memory, in MiB/s.
              */
             dirty_mib_s: number;
-            /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
+            /** @description Allows it to overwrite disks with contents: existing files, copies of images, devices, and data that is written later. From level 5, the VM keeps this permission once it is given. */
             overwrite_disks: boolean;
             /**
              * Format: int64
@@ -4722,7 +4722,7 @@ export interface components {
              * @description The rate at which it writes memory, in MiB/s.
              */
             dirty_mib_s?: number;
-            /** @description Allows it to overwrite disks with contents: existing files, copies of images and devices. Not stored. */
+            /** @description Allows it to overwrite disks with contents: existing files, copies of images, devices, and data that is written later. From level 5, the VM keeps this permission once it is given. */
             overwrite_disks?: boolean;
             /**
              * Format: int64

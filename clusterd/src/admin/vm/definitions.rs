@@ -1,6 +1,6 @@
 //! API calls that change a VM's definition or request a power action.
 
-use cluster_model::replicated::level::DAILY_VERBS;
+use cluster_model::replicated::level::{BLANK_TEST_DISKS, DAILY_VERBS};
 use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
 use proto::admin as wire;
 use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
@@ -116,7 +116,11 @@ impl AdminService {
         let needs_blank_disks = test_guest::needs_blank_disks(&written);
         let written = spec::with_revision(written, state, before.spec.boot.pc());
         let (spec, mut disks) = spec::parse(written)?;
-        let spec = change.of(&spec);
+        let mut spec = change.of(&spec);
+        let was_test_guest = matches!(before.spec.boot, Boot::SelfCheck { .. });
+        // Clients of earlier releases clear the permission in every request.
+        spec.overwrite_disks |= before.spec.overwrite_disks && was_test_guest && needs_blank_disks;
+        spec.overwrite_disks &= state.level >= BLANK_TEST_DISKS;
         spec::check_revision(&spec, &disks)?;
         for disk in &mut disks {
             self.measure(disk)?;
@@ -133,7 +137,6 @@ impl AdminService {
             disk.source = cluster_model::DiskSource::Existing;
         }
         if needs_blank_disks {
-            let was_test_guest = matches!(before.spec.boot, Boot::SelfCheck { .. });
             test_guest::require_blank(state, if was_test_guest { &new } else { &disks })?;
         }
         let is_new = |nic: &&cluster_model::NicSpec| {

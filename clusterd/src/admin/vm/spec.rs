@@ -28,6 +28,8 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         (spec.on_isolation(), spec.on_reboot(), spec.on_crash());
     let cpu_model = cpu_model(spec.cpu_model());
     let san = super::san::parse(spec.san.unwrap_or_default())?;
+    let overwrite_disks =
+        matches!(&spec.boot, Some(wire::vm_spec::Boot::SelfCheck(guest)) if guest.overwrite_disks);
     let boot = match spec.boot {
         Some(wire::vm_spec::Boot::SelfCheck(_) | wire::vm_spec::Boot::Linux(_))
             if !san.is_empty() =>
@@ -103,6 +105,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         scheduling: super::scheduling_policy::parse(spec.scheduling)?,
         protected: spec.protected.unwrap_or_default(),
         notes: super::printable::notes(spec.notes.unwrap_or_default())?,
+        overwrite_disks,
     };
     Ok((spec, disks?))
 }

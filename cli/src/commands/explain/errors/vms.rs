@@ -24,6 +24,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Its node was lost, and failover is disabled or its storage cannot be fenced.",
             "After a cluster recovery, its disks may belong to another VM.",
             "Another cluster owns its disks on a shared volume.",
+            "It runs the test guest, which would overwrite other data on its first disk.",
         ],
         next_steps: &[
             "Read `clusterctl why vm/NAME` and the monitor's log. Fix the cause, then run `clusterctl vm start \

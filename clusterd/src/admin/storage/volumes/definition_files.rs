@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cluster_model::replicated::level::IDENTITY;
+use cluster_model::replicated::level::{BLANK_TEST_DISKS, IDENTITY};
 use cluster_model::replicated::state::{DefinedDisk, TrashOrigin, VolumeListing};
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
@@ -222,8 +222,8 @@ impl Stored {
             spec::omit_identity(&mut spec);
         }
         match &mut spec.boot {
-            // These are the test guest's own disks.
-            Some(Boot::SelfCheck(guest)) => guest.overwrite_disks = true,
+            // These are the test guest's own disks. From this level, the permission would outlast the request.
+            Some(Boot::SelfCheck(guest)) => guest.overwrite_disks |= state.level < BLANK_TEST_DISKS,
             Some(Boot::Disk(boot)) => {
                 boot.cdroms
                     .retain(|name| state.images.keys().any(|image| image.as_str() == name));

@@ -54,7 +54,7 @@ pub(in crate::admin) fn describe(
         } => wire::vm_spec::Boot::SelfCheck(wire::SelfCheckBoot {
             working_set_mib,
             dirty_mib_s,
-            overwrite_disks: false,
+            overwrite_disks: spec.overwrite_disks,
         }),
         Boot::Disk(pc) => wire::vm_spec::Boot::Disk(pc_of(*pc)),
         Boot::Linux {
