@@ -49,6 +49,9 @@ pub struct Args {
     /// Print one JSON object on standard output, like `-o json`.
     #[arg(long)]
     json: bool,
+    /// Also print each migration's stages and measurements, and the history of the fencing tokens.
+    #[arg(long)]
+    verbose: bool,
     /// Keep the cluster's directory, with its logs and data, and print its path.
     #[arg(long)]
     keep: bool,
@@ -70,6 +73,8 @@ fn firmware(word: &str) -> Result<Firmware, &'static str> {
 
 /// Runs the demo, and stops its processes even if a step fails.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+    let is_json = args.json || c.output == Format::Json;
+    output::set_brief(!args.verbose && !is_json);
     let image = args.guest.map(|path| Image::open(&path, args.firmware));
     let image = image.transpose()?;
     let folder = match args.folder.clone() {
@@ -106,10 +111,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             "Baton: three nodes on this host, and one NFS server. /dev/kvm cannot be opened ({error}), so the two\ntest guests run in user mode, inside their VMM processes; everything else works as in production.\n  for KVM: load kvm_intel or kvm_amd; add yourself to the group kvm; in a VM, enable nested virtualization"
         )),
     }
-    narrate(
+    detail(
         "Every connection uses TLS 1.3. Nodes authenticate with certificates from the cluster's CA, and the demo with an access token.",
     );
-    let mut cluster = LocalCluster::up(plan, 3, |step| narrate(&format!("  {step}"))).await?;
+    let mut cluster = LocalCluster::up(plan, 3, |step| detail(&format!("  {step}"))).await?;
     let performance = async {
         match image {
             Some(image) => image.perform(c, &mut cluster).await,
@@ -134,8 +139,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     }
     cluster.down()?;
     let report = outcome?;
-    if args.json || c.output == Format::Json {
+    if is_json {
         output::json(&report)?;
+    } else if output::is_brief() {
+        output::text(report.brief_text())?;
     } else {
         output::text(report.summary_text())?;
     }
@@ -148,6 +155,37 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
 
 fn narrate(line: &str) {
     eprintln!("{line}");
+}
+
+/// Prints a line that only `--verbose` shows.
+fn detail(line: &str) {
+    if !output::is_brief() {
+        narrate(line);
+    }
+}
+
+/// Prints how a migration has ended: in one line if it succeeded, unless `--verbose` is given.
+fn narrate_migration(end: &MigrationView) {
+    if !output::is_brief() || end.state() != MigrationState::CutOver {
+        return narrate(&indent(&migration::describe(end)));
+    }
+    let moved = match (end.in_place, end.disks.is_some()) {
+        (true, _) => format!("{} stayed on {} while its disk moved", end.vm, end.to),
+        (false, true) => format!(
+            "{} and its disk moved from {} to {}",
+            end.vm, end.from, end.to
+        ),
+        (false, false) => format!("{} moved from {} to {}", end.vm, end.from, end.to),
+    };
+    // The measurements can arrive after the cutover.
+    narrate(&match end.blackout_us {
+        0 => format!("  {moved}"),
+        us => format!(
+            "  {moved} in {}, with {} of downtime",
+            output::micros(end.total_us),
+            output::micros(us)
+        ),
+    });
 }
 
 fn heading(number: u32, line: &str) {
@@ -373,7 +411,7 @@ async fn migrate(
         .ok_or_else(|| CliError::Local("the migration has no id".into()))?;
     let end = migration::follow(connection, &id, STEP_TIMEOUT).await?;
     let end = with_summary(connection, end).await?;
-    narrate(&indent(&migration::describe(&end)));
+    narrate_migration(&end);
     record_migration(report, connection, check, &end).await
 }
 
@@ -478,7 +516,7 @@ async fn drain(
         ..Default::default()
     };
     let plan = connection.api.node_drain(ask(true)).await?.into_inner();
-    narrate(&indent(&node::plan_text(&plan)));
+    detail(&indent(&node::plan_text(&plan)));
     let known = report
         .migrations
         .iter()
@@ -507,7 +545,10 @@ async fn drain(
             continue;
         }
         let end = with_summary(connection, end).await?;
-        narrate(&indent(&migration::describe(&end)));
+        // The line above has the figures of the migrations that succeeded.
+        if !output::is_brief() || end.state() != MigrationState::CutOver {
+            narrate_migration(&end);
+        }
         record_migration(report, connection, check, &end).await?;
     }
     report.drain = Some(Drain {
@@ -523,7 +564,7 @@ async fn drain(
         failback: false,
     };
     connection.api.node_uncordon(request).await?;
-    narrate(&format!("  {drained} accepts VMs again"));
+    detail(&format!("  {drained} accepts VMs again"));
     Ok(())
 }
 

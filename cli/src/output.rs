@@ -276,6 +276,17 @@ pub(crate) async fn termination_signal() -> Result<(), CliError> {
     Ok(())
 }
 
+static BRIEF: AtomicBool = AtomicBool::new(false);
+
+/// Omits the lines that report each stage of a step, for a command that has many steps.
+pub(crate) fn set_brief(brief: bool) {
+    BRIEF.store(brief, Ordering::Relaxed);
+}
+
+pub(crate) fn is_brief() -> bool {
+    BRIEF.load(Ordering::Relaxed)
+}
+
 /// Whether stderr is a terminal.
 pub fn interactive() -> bool {
     std::io::stderr().is_terminal()

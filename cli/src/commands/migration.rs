@@ -293,7 +293,7 @@ pub async fn follow(
         bar.set_message(user_text::escape::lines(&progress_text(view)));
         let changed =
             last.is_none_or(|last| (&last.stage, &last.state) != (&view.stage, &view.state));
-        if !interactive && changed {
+        if !interactive && changed && !output::is_brief() {
             eprintln!("{} {} → {}: {}", view.vm, view.from, view.to, stage(view));
         }
     };

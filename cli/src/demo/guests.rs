@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use proto::admin::{GuestView, NodeListRequest, NodeState, VmListRequest, VmState, VmView};
 
 use super::liveness::Liveness;
-use super::{POLL_INTERVAL, STEP_TIMEOUT, narrate};
+use super::{POLL_INTERVAL, STEP_TIMEOUT, detail, narrate};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
 use crate::output;
@@ -46,7 +46,7 @@ impl Check {
             }
         };
         match &found {
-            Ok(words) => narrate(&format!("  {name} {words}")),
+            Ok(words) => detail(&format!("  {name} {words}")),
             Err(problem) => narrate(&format!("  {name}: {problem}")),
         }
         found.is_ok()

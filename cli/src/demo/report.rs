@@ -311,7 +311,29 @@ impl Report {
                 output::millis(failover.running_ms)
             ));
         }
-        let verdict = match (self.ok, self.evidence) {
+        lines.push(self.verdict().to_owned());
+        lines.join("\n")
+    }
+
+    /// The main figures and the verdict.
+    pub(crate) fn brief_text(&self) -> String {
+        let downtimes = self.migrations.iter().map(|it| it.blackout_ms);
+        let mut figures = format!(
+            "{}, with at most {:.0} ms of downtime",
+            output::counted(self.migrations.len() as u64, "timed migration"),
+            downtimes.fold(0.0, f64::max)
+        );
+        if let Some(failover) = &self.failover {
+            figures += &format!("; a failover in {}", output::millis(failover.running_ms));
+        }
+        format!(
+            "\n{figures}. For every measurement, add --verbose.\n{}",
+            self.verdict()
+        )
+    }
+
+    fn verdict(&self) -> &'static str {
+        match (self.ok, self.evidence) {
             (true, Evidence::OwnChecks) => {
                 "✔ every guest's own checks passed: no byte of memory or disk was lost"
             }
@@ -319,8 +341,6 @@ impl Report {
                 "✔ the guest was alive after every step; to verify memory and disks too, run the demo without --guest"
             }
             (false, _) => "✘ a check failed or a step did not finish; see above",
-        };
-        lines.push(verdict.to_owned());
-        lines.join("\n")
+        }
     }
 }

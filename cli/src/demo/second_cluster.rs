@@ -6,7 +6,7 @@ use proto::admin::{
 
 use super::guests::Check;
 use super::report::Report;
-use super::{FIRST, STEP_TIMEOUT, indent, narrate, record_migration};
+use super::{FIRST, STEP_TIMEOUT, detail, narrate, narrate_migration, record_migration};
 use crate::client::{CliError, Connection, change};
 use crate::commands::{migration, vm};
 use crate::local::{LocalCluster, Plan};
@@ -27,7 +27,7 @@ pub(super) async fn perform(
     };
     let other = LocalCluster::up(other_plan, 1, |_| {}).await?;
     narrate(&format!(
-        "  host-b ({}) has its own Raft log, certificate authority and storage",
+        "  host-b ({}) has its own Raft log, certificate authority and storage; it knows the first cluster as site-a",
         other.nodes[0].address
     ));
     let moved = round_trip(report, plan, home, &other).await;
@@ -61,16 +61,16 @@ async fn round_trip(
     home.remotes
         .remote_add(add("host-b", invited.into_inner().token))
         .await?;
-    narrate("  paired the two with a single-use token");
-    send(report, home, &mut away, "host-b").await?;
-    send(report, &mut away, home, "site-a").await
+    detail("  paired the two with a single-use token");
+    send(report, home, &mut away, ["site-a", "host-b"]).await?;
+    send(report, &mut away, home, ["host-b", "site-a"]).await
 }
 
 async fn send(
     report: &mut Report,
     from: &mut Connection,
     to: &mut Connection,
-    remote: &str,
+    [source, remote]: [&str; 2],
 ) -> Result<(), CliError> {
     let request = VmMigrateRemoteRequest {
         migration: Some(VmMigrateRequest {
@@ -88,7 +88,10 @@ async fn send(
     let queued = from.remotes.vm_migrate_remote(request).await?.into_inner();
     let id = queued.migration.unwrap_or_default().id;
     let end = migration::follow(from, &id, STEP_TIMEOUT).await?;
-    narrate(&indent(&migration::describe(&end)));
+    // Both clusters have a node n1.
+    let mut shown = end.clone();
+    shown.from = format!("{source}/{}", end.from);
+    narrate_migration(&shown);
     if !end.reason.is_empty() {
         return Err(CliError::Local(end.reason));
     }

@@ -312,7 +312,7 @@ pub async fn watch_drain(
                 }
             }
             for migration in status.moving.iter().filter(|_| !interactive) {
-                if told.insert(migration.id.clone()) {
+                if told.insert(migration.id.clone()) && !output::is_brief() {
                     eprintln!(
                         "{node} draining: {} of {} moved, {} → {}",
                         status.gone, status.machines, migration.vm, migration.to
