@@ -92,6 +92,7 @@ impl TestCluster {
             settings: Some(Settings {
                 freeze_ms: Some(timing.freeze_ms),
                 lost_ms: Some(timing.lost_ms),
+                downtime_max_ms: Some(timing.downtime_max_ms),
                 trash_retention_s: (!setup.trash).then_some(0),
                 ..Settings::default()
             }),

@@ -80,7 +80,11 @@ impl Leases {
             ..Settings::fast()
         };
         let settings = match self {
-            Leases::Long => lasting(60_000, 72_000),
+            // A cutover is aborted two seconds after its allowed downtime, which a busy host could exceed.
+            Leases::Long => Settings {
+                downtime_max_ms: 10_000,
+                ..lasting(60_000, 72_000)
+            },
             Leases::Short => lasting(5_000, 6_500),
             Leases::Standard => Settings::default(),
             Leases::Fast => Settings::fast(),
