@@ -9,6 +9,9 @@ use anyhow::{Context, bail, ensure};
 /// The programs that make up an installed Baton.
 pub const PROGRAMS: [&str; 4] = ["clusterd", "vmm", "storage-broker", "clusterctl"];
 
+/// The flags that select the programs' packages.
+pub const PACKAGES: [&str; 4] = ["-pcli", "-pclusterd", "-pstorage-broker", "-pvmm"];
+
 /// The root of the workspace.
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -101,7 +104,8 @@ pub enum Profile {
 }
 
 impl Profile {
-    fn folder(self) -> PathBuf {
+    /// The directory of the profile's programs.
+    pub fn folder(self) -> PathBuf {
         target_dir().join(match self {
             Profile::Dev => "debug",
             Profile::Release => "release",
@@ -139,11 +143,35 @@ pub fn installed_and(profile: Profile, starter: &str) -> anyhow::Result<PathBuf>
     programs(profile, &names)
 }
 
-/// Builds the programs for the tests, and the tests with them.
-pub fn programs_and_tests() -> anyhow::Result<PathBuf> {
+/// Returns the command that builds all programs and tests.
+pub fn everything() -> Command {
+    let mut command = cargo();
     // `--all-targets` would also build test harnesses for programs that have no tests.
-    run(cargo().args(["build", "--workspace", "--lib", "--bins", "--tests"]))?;
-    Ok(Profile::Dev.folder())
+    command.args(["build", "--workspace", "--lib", "--bins", "--tests"]);
+    command
+}
+
+/// Writes the build's output to disk. Otherwise a cluster that starts next waits for it in every Raft commit.
+pub fn write_back() {
+    // This only saves time later, so a failure does not matter.
+    let _ = Command::new("sync").arg("-f").arg(target_dir()).status();
+}
+
+/// Builds the programs together, and installs them. `cargo install` would compile their dependencies once for each.
+pub fn install(to: Option<PathBuf>) -> anyhow::Result<()> {
+    let cargo_home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    let cargo_home = cargo_home.or_else(|| Some(std::env::home_dir()?.join(".cargo")));
+    let to = to.or(cargo_home.map(|home| home.join("bin")));
+    let to = to.context("there is no home directory; pass --to DIR")?;
+    std::fs::create_dir_all(&to).with_context(|| format!("cannot create {}", to.display()))?;
+    run(cargo()
+        .args(["build", "--locked", "--release"])
+        .args(PACKAGES))?;
+    // install(1) replaces a file instead of writing into it, so a running program does not prevent it.
+    let built = PROGRAMS.map(|name| Profile::Release.folder().join(name));
+    run(Command::new("install").args(built).arg(&to))?;
+    println!("installed {} in {}", PROGRAMS.join(", "), to.display());
+    Ok(())
 }
 
 /// Builds a test binary with extra features. Returns its path, because the default build has one of the same name.
@@ -164,6 +192,28 @@ pub fn test_with(suite: &str, features: &str) -> anyhow::Result<PathBuf> {
         .filter(|message| message["target"]["name"] == suite);
     let program = messages.find_map(|message| Some(message["executable"].as_str()?.into()));
     program.with_context(|| format!("cargo reported no executable for {suite}"))
+}
+
+/// Runs Clippy on everything, including the code behind features.
+pub fn lints() -> anyhow::Result<()> {
+    run(cargo()
+        .args([
+            "clippy",
+            "--quiet",
+            "--workspace",
+            "--lib",
+            "--bins",
+            "--tests",
+        ])
+        .args([
+            "--features",
+            LONG,
+            "--features",
+            "vmm/rdma",
+            "--",
+            "-D",
+            "warnings",
+        ]))
 }
 
 /// Checks the dependencies' bans, licenses and sources, and both lock files.
@@ -193,6 +243,7 @@ pub fn demo(release: bool, args: &[String]) -> anyhow::Result<()> {
         Profile::Dev
     };
     let programs = programs(profile, &PROGRAMS)?;
+    write_back();
     run(Command::new(programs.join("clusterctl"))
         .arg("demo")
         .args(args))

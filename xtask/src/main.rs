@@ -14,16 +14,18 @@ mod layers;
 mod long;
 mod package;
 mod rdma;
-mod retries;
 mod san;
 mod sim;
+mod sizes;
 mod slowness;
+mod suites;
 mod terraform;
 mod test;
 mod times;
 mod upgrade;
 mod web;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -49,10 +51,20 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run the tests. --all adds those that need root and packages, and treats a skipped test as a failure.
+    /// Run the quick tier of the tests, or the tests that match a filter.
     Test(test::TestArgs),
     /// Build all programs and tests, as `test` does before it runs them.
     Build,
+    /// Build the optimized programs, and install them in ~/.cargo/bin.
+    Install {
+        /// Install in this directory instead.
+        #[arg(long, value_name = "DIR")]
+        to: Option<PathBuf>,
+    },
+    /// Compare the number of crates and each program's code size with the last release (needs binutils).
+    Sizes,
+    /// Run Clippy on all programs, tests and benchmarks.
+    Lints,
     /// Check the dependencies' bans, licenses, sources and lock files (needs cargo-deny).
     Dependencies,
     /// Build the .deb and .rpm packages and the tarball.
@@ -65,7 +77,7 @@ enum Task {
     /// Build a guest image: `linux` for the built-in monitor, `pc` for QEMU, and others.
     Guest(guest::GuestArgs),
     /// Check the source rules of ARCHITECTURE.md: crate dependencies, module order, generated types, connections, and
-    /// how tests are skipped and retried.
+    /// how tests are skipped.
     Layers,
     /// Check that the libraries keep the Rust API of the recorded releases, and list added fields and variants.
     Api(api::ApiArgs),
@@ -162,7 +174,7 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run a long suite and record its result under target/long-runs; without a name, list the suites.
+    /// Run a long suite and record its result in tests/results.md; without a name, list the suites.
     Long(long::LongArgs),
     /// Run a step of `.ci/run` and record its time.
     Step(times::StepArgs),
@@ -178,7 +190,10 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::Step(args) => return times::step(&args),
         Task::Times { what } => return times::run(what),
         Task::Demo { release, args } => build::demo(release, &args),
-        Task::Build => build::programs_and_tests().map(drop),
+        Task::Build => build::run(&mut build::everything()),
+        Task::Install { to } => build::install(to),
+        Task::Lints => build::lints(),
+        Task::Sizes => sizes::run(),
         Task::Dependencies => build::dependencies(),
         Task::Test(args) => test::run(&args),
         Task::Package(args) => package::run(&args),

@@ -8,9 +8,10 @@
 
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::ensure;
 
-use crate::{build, emulated};
+use crate::build;
+use crate::test::transcript::Transcript;
 
 /// The kernel modules for the devices, their checksum, and a packet filter that injects loss.
 const MODULES: &str = "crc32_generic ib_uverbs rdma_rxe nf_tables";
@@ -43,27 +44,22 @@ const FEATURE: &str = "vmm/rdma";
 
 /// Builds the tests with the RDMA feature, and runs them.
 pub fn run() -> anyhow::Result<()> {
-    let log = build::target_dir().join("rdma.log");
     let mut script = DEVICES.to_owned();
-    let mut trials = Vec::new();
     for (suite, names) in SUITES {
         let program = build::test_with(suite, FEATURE)?;
+        let listed = build::output(Command::new(&program).args(["--list", "--ignored", names]))?;
+        ensure!(listed.contains(": test"), "{suite} has no test `{names}`");
         script += &format!(
             "{} --test-threads=1 --color=never --nocapture --ignored {names}\n",
             program.display()
         );
-        trials.push(emulated::some(suite, &[names], 1));
     }
     let mut command = Command::new(build::root().join(".ci/emulated"));
     command
         .args(["bash", "-c", &script])
         .env("EMULATED_MODULES", MODULES)
         .env("EMULATED_PACKAGES", PACKAGES);
-    let trials: Vec<_> = trials.iter().collect();
-    let passed = emulated::listen(&mut command, &trials, &log)?;
-    let output = std::fs::read_to_string(&log)?;
-    let figure = output.lines().find_map(|line| line.split_once("figure: "));
-    let (_, figure) = figure.context("no figure was printed")?;
-    println!("rdma: {passed} tests passed; {figure}");
-    Ok(())
+    let mut transcript = Transcript::default();
+    transcript.record(command, std::io::stdout())?;
+    transcript.judge([])
 }

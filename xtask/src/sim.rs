@@ -17,7 +17,7 @@ pub fn run(tests: bool, mut args: Vec<String>) -> anyhow::Result<()> {
     }
     for at in 1..args.len() {
         if args[at - 1] == "--first" && args[at] == "commit" {
-            args[at] = first_seed(git::head().as_deref()).to_string();
+            args[at] = first_seed(git::here().head().as_deref()).to_string();
             eprintln!("first seed for this commit: {}", args[at]);
         }
     }

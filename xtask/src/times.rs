@@ -151,7 +151,7 @@ pub fn run(args: TimesArgs) -> anyhow::Result<ExitCode> {
         }
         TimesArgs::End { failed } => {
             let run = Run {
-                commit: git::head_in_records(),
+                commit: git::here().head_in_records(),
                 wall_s: script.age_s()?,
                 steps: kept(&directory)?,
             };

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use crate::{build, git, test};
+use crate::{build, git, sizes, test};
 
 const RELEASES: &str = "tests/releases";
 const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "storage-broker", "vmm"];
@@ -24,7 +24,7 @@ pub struct ReleaseArgs {
 /// Upgrades a cluster with running guests from the release to this checkout.
 pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
     test::ignored(
-        "test(a_rolling_upgrade)",
+        "compat::upgrade::",
         &[("BATON_OLD_PROGRAMS", &args.programs()?)],
     )
 }
@@ -53,8 +53,10 @@ pub fn record(args: &ReleaseArgs) -> anyhow::Result<()> {
         .status()
         .context("cannot run protoc; install protobuf-compiler")?;
     ensure!(compiled.success(), "protoc failed");
+    let sizes = sizes::measure(&source(&release)?, &args.programs()?)?;
+    fs::write(fixture(&release)?.join(sizes::FILE), sizes)?;
     test::ignored(
-        "test(record_release)",
+        "compat::record::",
         &[
             ("BATON_RELEASE", Path::new(&release)),
             ("BATON_OLD_PROGRAMS", &args.programs()?),
@@ -102,7 +104,8 @@ pub fn fixture(release: &str) -> anyhow::Result<PathBuf> {
 pub fn source(release: &str) -> anyhow::Result<PathBuf> {
     let folder = build::target_dir().join(format!("release-{release}"));
     if !folder.exists() {
-        git::checkout(release, &folder.display().to_string())
+        git::here()
+            .checkout(release, &folder.display().to_string())
             .context("the release must be in this clone's history; run `git fetch --unshallow`")?;
     }
     Ok(folder)
