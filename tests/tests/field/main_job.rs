@@ -26,6 +26,8 @@ const NODE_MIB: u64 = 640;
 fn nfs() -> anyhow::Result<()> {
     let missing = host::missing(&["ganesha.nfsd", "rpcbind"]);
     run("main_job::nfs", missing, async || {
+        // Ganesha cannot parse its own address on a host that has no IPv6 address but ::1.
+        super::run("ip", &["address", "add", "fd00::1/128", "dev", "lo"])?;
         let directory = tempfile::tempdir()?;
         // The server opens up the permissions of these directories.
         let root = directory.path().join("nfs/ganesha");
