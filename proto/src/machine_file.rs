@@ -52,6 +52,8 @@ pub const VERSION_WITH_BACKING: u32 = 9;
 
 /// The error that a monitor logs when it exits because of [`MachineFile::needs_blank_disk`].
 pub const DISK_HAS_DATA: &str = "the test guest would overwrite data on disk 0";
+/// The error that a monitor logs when the storage keeps it from that check.
+pub const DISK_UNREADABLE: &str = "cannot read disk 0 to check it for data";
 
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -32,6 +32,11 @@ impl MachineFile {
     pub fn loads_for(&self) -> Duration {
         /// The read rate of a slow volume.
         const MIB_S: u64 = 20;
+        /// The monitor's own limit for checking that a disk is blank.
+        const DISK_CHECK: Duration = Duration::from_secs(45);
+        if self.contents.needs_blank_disk {
+            return DISK_CHECK;
+        }
         let loads = self
             .contents
             .qemu

@@ -73,6 +73,20 @@ async fn data_blocks_the_start_until_the_advice_is_followed() -> anyhow::Result<
     let spec = cluster.vm("clean").await?.spec.context("a specification")?;
     ensure!(matches!(spec.boot, Some(Boot::Disk(_))), "{spec:?}");
 
+    let not_a_test_guest = "applies only to the test guest";
+    cluster
+        .refuses("vm set clean --self-check", not_a_test_guest)
+        .await?;
+
+    // A clone without disks gains no permission for later ones.
+    cluster
+        .does("vm create bare --memory 32 --no-start")
+        .await?;
+    cluster.does("vm clone bare twin --no-start").await?;
+    cluster.does("vm set twin --add-disk vol-a:4MiB").await?;
+    write_data(&cluster, "twin", 0).await?;
+    check_refused(&cluster, "twin").await?;
+
     cluster.does("vm set mail --self-check").await?;
     // This request does not repeat the permission.
     cluster.does("vm set mail --add-disk vol-a:1MiB").await?;

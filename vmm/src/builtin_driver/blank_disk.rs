@@ -1,29 +1,49 @@
 //! Checks that the test guest would overwrite only zeroes and blocks that a test guest has written.
 
+use std::time::Duration;
+
 use migration_core::HostError;
-use proto::machine_file::DISK_HAS_DATA;
+use proto::machine_file::{DISK_HAS_DATA, DISK_UNREADABLE};
 use storage_disk::disk::Disk;
 
 use crate::builtin::guest::DISK_BLOCKS;
 use crate::builtin::guest::abi::{BLOCK_FLUSHED, PAGE_BYTES, PATTERN_STEP};
 
 const READ_BYTES: u64 = 1 << 20;
+/// Ends before the daemon gives up on the monitor, which would count as a failed start of the VM.
+const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A crash can tear a block, but not a sector, so each sector is judged alone.
 const SECTOR_BYTES: usize = 512;
 
 /// Reads the part of the disk that the guest uses. The disk must be claimed, and not yet held by the gate.
 pub(super) async fn require(disk: &dyn Disk) -> Result<(), HostError> {
+    judge(is_blank(disk), TIMEOUT).await
+}
+
+async fn judge(
+    is_blank: impl Future<Output = Result<bool, HostError>>,
+    timeout: Duration,
+) -> Result<(), HostError> {
+    let checked = tokio::time::timeout(timeout, is_blank).await;
+    match checked.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(DISK_HAS_DATA.into()),
+        Err(error) => Err(format!("{DISK_UNREADABLE}: {error}").into()),
+    }
+}
+
+async fn is_blank(disk: &dyn Disk) -> Result<bool, HostError> {
     let end = (disk.size_bytes() / PAGE_BYTES).min(DISK_BLOCKS) * PAGE_BYTES;
     for offset in (0..end).step_by(READ_BYTES as usize) {
         let bytes = disk
             .read(offset, READ_BYTES.min(end - offset) as u32)
             .await?;
         if !is_expendable(&bytes) {
-            return Err(DISK_HAS_DATA.into());
+            return Ok(false);
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn is_expendable(bytes: &[u8]) -> bool {
@@ -63,6 +83,15 @@ mod tests {
             for cut in (0..old.len()).step_by(SECTOR_BYTES) {
                 assert!(is_expendable(&[&new[..cut], &old[cut..]].concat()), "{cut}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn failing_or_hung_storage_is_named_as_the_cause() {
+        let failed = judge(async { Err("I/O error".into()) }, TIMEOUT).await;
+        let hung = judge(std::future::pending(), Duration::ZERO).await;
+        for error in [failed.unwrap_err(), hung.unwrap_err()] {
+            assert!(error.to_string().starts_with(DISK_UNREADABLE), "{error}");
         }
     }
 

@@ -134,7 +134,7 @@ async fn clone_in_steps(
 pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
     // These are copies of the test guest's own disks.
     if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
-        guest.overwrite_disks = true;
+        guest.overwrite_disks |= !disks.is_empty();
     }
     for (disk, brought) in spec.disks.iter_mut().zip(disks) {
         disk.volume.clone_from(&brought.volume);

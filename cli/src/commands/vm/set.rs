@@ -198,6 +198,11 @@ impl SetArgs {
                 .apply(c, connection, qemu_config(spec)?, volume.as_deref())
                 .await?;
         }
+        if self.self_check && !matches!(spec.boot, Some(Boot::SelfCheck(_))) {
+            return Err(CliError::Local(
+                "--self-check applies only to the test guest, which this VM does not run".into(),
+            ));
+        }
         // An added disk with contents needs the option, even if the VM has the permission for its other disks.
         if let Some(Boot::SelfCheck(guest)) = &mut spec.boot
             && (self.self_check || !self.add_disk.is_empty())
