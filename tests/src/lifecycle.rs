@@ -42,7 +42,6 @@ use rand::rngs::StdRng;
 use actions::Deck;
 use client::Client;
 use faults::{SMALL_VOLUME, SmallFileSystem};
-use model::Mismatch;
 use servers::Servers;
 use world::{Setup, World};
 
@@ -100,30 +99,10 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
             names.join(", ")
         );
     }
-    // An extended run is too long to repeat after a stall.
-    if options.extended {
-        return attempt(options, &deck, false);
-    }
-    match attempt(options, &deck, true) {
-        Err(error) if error.is::<HostStalled>() => {
-            eprintln!("{error:#}\n\nRepeating the run with the default leases.");
-            attempt(options, &deck, false)
-        }
-        result => result,
-    }
+    play(options, &deck)
 }
 
-/// A node that no fault touched lost its short lease, which a stall of this host can cause.
-#[derive(Debug)]
-struct HostStalled;
-
-impl std::fmt::Display for HostStalled {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a node was lost without a fault")
-    }
-}
-
-fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<String> {
+fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
     let began = Instant::now();
     let programs = options
         .programs
@@ -144,7 +123,6 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
     };
     let setup = Setup {
         programs,
-        fast_leases,
         patience: Duration::from_secs(options.patience),
         is_extended: options.extended,
         has_bridge: matches!(bridge, Some(Ok(()))),
@@ -189,14 +167,7 @@ fn attempt(options: &Options, deck: &Deck, fast_leases: bool) -> anyhow::Result<
             world.refusals,
             world.own_volumes().join(", ")
         )),
-        Err(error) => {
-            let is_stall = !error.is::<Mismatch>() && world.lost_a_node_without_fault();
-            let report = report(&world, options, deck, &folder.keep(), &error)?;
-            match is_stall {
-                true => Err(anyhow::anyhow!(report).context(HostStalled)),
-                false => bail!(report),
-            }
-        }
+        Err(error) => bail!(report(&world, options, deck, &folder.keep(), &error)?),
     }
 }
 
@@ -250,7 +221,7 @@ fn step(
     let log = world.cluster.client.log.get_mut();
     let first_line = log.len();
     log.push(title.clone());
-    (world.is_disturbed, world.killed_node) = (false, None);
+    world.is_disturbed = false;
     world.step_began = Instant::now();
     let result = perform(world).and_then(|()| world.check_step());
     if options.verbose {

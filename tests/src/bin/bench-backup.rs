@@ -151,7 +151,7 @@ impl Bench {
     fn start(args: &Args) -> anyhow::Result<Bench> {
         let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
         let folder = tempfile::tempdir_in(parent.canonicalize()?)?;
-        let mut cluster = Cluster::start(&args.programs.canonicalize()?, folder.path(), 1, false)?;
+        let mut cluster = Cluster::start(&args.programs.canonicalize()?, folder.path(), 1)?;
         cluster.client.patience = Duration::from_secs(600);
         cluster.add_directory(DISKS, None)?;
         cluster.add_directory(BACKUPS, None)?;

@@ -89,7 +89,7 @@ impl Bench {
             Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
         server.start()?;
         fs::create_dir(&local)?;
-        let mut cluster = Cluster::start(&args.programs.canonicalize()?, &local, 1, false)?;
+        let mut cluster = Cluster::start(&args.programs.canonicalize()?, &local, 1)?;
         cluster.client.patience = Duration::from_secs(600);
         cluster
             .client

@@ -43,8 +43,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a cluster of the build in `programs`, inside the empty directory `folder`.
-    pub fn start(programs: &Path, folder: &Path, nodes: u8, fast: bool) -> anyhow::Result<Cluster> {
-        Cluster::start_with(programs, folder, nodes, fast, Vec::new())
+    pub fn start(programs: &Path, folder: &Path, nodes: u8) -> anyhow::Result<Cluster> {
+        Cluster::start_with(programs, folder, nodes, Vec::new())
     }
 
     /// Starts a cluster that obeys [`Cluster::shift_clocks`] and [`Cluster::arm`].
@@ -52,7 +52,6 @@ impl Cluster {
         programs: &Path,
         folder: &Path,
         nodes: u8,
-        fast: bool,
     ) -> anyhow::Result<Cluster> {
         let (shifts, failpoints) = (folder.join(CLOCK_FILE), folder.join(FAILPOINTS_FILE));
         clock::write_shifts(&shifts, 0, 0)?;
@@ -61,7 +60,7 @@ impl Cluster {
             (clock::VARIABLE, shifts.display().to_string()),
             (failpoint::VARIABLE, format!("@{}", failpoints.display())),
         ];
-        let mut cluster = Cluster::start_with(programs, folder, nodes, fast, environment)?;
+        let mut cluster = Cluster::start_with(programs, folder, nodes, environment)?;
         let (endpoint, runtime) = (cluster.local.endpoint_of_all()?, cluster.runtime.handle());
         cluster.client.reader = Some(Reader::new(endpoint, runtime.clone()));
         Ok(cluster)
@@ -71,7 +70,6 @@ impl Cluster {
         programs: &Path,
         folder: &Path,
         nodes: u8,
-        fast: bool,
         environment: Vec<(&'static str, String)>,
     ) -> anyhow::Result<Cluster> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -80,8 +78,7 @@ impl Cluster {
             .build()?;
         let mut client = Client::new(programs, folder);
         client.variables.extend(environment.iter().cloned());
-        let fast = if fast { " --fast" } else { "" };
-        client.query(&format!("dev up --folder cluster --nodes {nodes}{fast}"))?;
+        client.query(&format!("dev up --folder cluster --nodes {nodes}"))?;
         let mut local = LocalCluster::load(&folder.join("cluster"))?;
         for member in local.nodes.iter().chain([&local.nfs]) {
             let name = member.name.clone();

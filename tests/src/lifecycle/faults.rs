@@ -146,8 +146,6 @@ impl World {
     /// Kills the victim, restarts it as a supervisor or an operator would, and waits for a healthy cluster.
     fn kill_and_recover(&mut self, victim: Victim, node: usize) -> anyhow::Result<()> {
         self.is_disturbed = true;
-        self.killed_node =
-            matches!(victim, Victim::Node | Victim::Process("clusterd")).then_some(NODES[node]);
         let cluster = &mut self.cluster;
         cluster.client.note(match victim {
             Victim::Client => "kill the client".into(),
@@ -199,32 +197,6 @@ impl World {
                 ensure!(!must_run || is_stranded || runs, "no failover: {view}");
             }
             Ok(())
-        })
-    }
-
-    /// Whether a node was lost during this step although nothing was killed on it.
-    pub fn lost_a_node_without_fault(&self) -> bool {
-        let since = format!("{}s", self.step_began.elapsed().as_secs() + 1);
-        let mut events = self.cluster.client.command("clusterctl");
-        events.args([
-            "--output",
-            "json",
-            "events",
-            "--type",
-            "node.lost",
-            "--since",
-            &since,
-        ]);
-        let output = events
-            .output()
-            .map(|output| output.stdout)
-            .unwrap_or_default();
-        let mut events = serde_json::Deserializer::from_slice(&output)
-            .into_iter::<Value>()
-            .flatten();
-        events.any(|event| {
-            self.killed_node
-                .is_none_or(|node| !text(&event, "detail").starts_with(node))
         })
     }
 

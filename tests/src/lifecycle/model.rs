@@ -83,7 +83,7 @@ pub struct Contents {
     pub guest_writes: RangeInclusive<u64>,
 }
 
-/// Data differs from the model. No load on the host excuses this.
+/// Data differs from the model.
 #[derive(Debug)]
 pub struct Mismatch(pub String);
 

@@ -42,7 +42,6 @@ pub const CD_IMAGE: &str = "cd";
 /// The options of all clusters in a run.
 pub struct Setup {
     pub programs: PathBuf,
-    pub fast_leases: bool,
     pub patience: Duration,
     pub is_extended: bool,
     /// Whether VMs can have NICs.
@@ -57,7 +56,7 @@ impl Setup {
             true => Cluster::start_controlled,
             false => Cluster::start,
         };
-        let mut cluster = start(&self.programs, folder, nodes, self.fast_leases)?;
+        let mut cluster = start(&self.programs, folder, nodes)?;
         cluster.add_directory(SHARED_VOLUME, None)?;
         cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         if cluster.client.supports("volume add", "lun:")? {
@@ -135,8 +134,6 @@ pub struct World {
     pub armed: Option<Victim>,
     /// Whether a process was killed during this step.
     pub is_disturbed: bool,
-    /// The node whose clusterd was killed during this step.
-    pub killed_node: Option<&'static str>,
     pub step_began: Instant,
     pub refusals: u64,
     pub comparisons: u64,
@@ -170,7 +167,6 @@ impl World {
             skipped: BTreeSet::new(),
             armed: None,
             is_disturbed: false,
-            killed_node: None,
             step_began: Instant::now(),
             refusals: 0,
             comparisons: 0,

@@ -341,7 +341,10 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
     cluster.local.kill_node(old_at);
     copy_folder(&folder, &copy)?;
     cluster.local.start_node(old_at)?;
-    cluster.local.connect(old_at).await?;
+    wait_until("the restarted node's quorum", async || {
+        Ok((cluster.ctl_at(old, &["vm", "list"]).await?.code == 0).then_some(()))
+    })
+    .await?;
     // Two of three nodes commit entries, and then one of the two is rolled back.
     cluster.local.kill_node(behind_at);
     for number in 0..5 {

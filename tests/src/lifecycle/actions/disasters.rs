@@ -54,7 +54,7 @@ impl World {
         // The first node is the only one that reaches the local volume.
         let survivor = self.random.random_range(1..NODES.len());
         self.any_vm()?;
-        (self.is_disturbed, self.killed_node) = (true, Some(NODES[survivor]));
+        self.is_disturbed = true;
         self.cluster
             .client
             .note(format!("kill node {}", NODES[survivor]));

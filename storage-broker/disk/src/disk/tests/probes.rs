@@ -1,6 +1,7 @@
 //! Tests that a probe of the fence neither waits for the disk's I/O nor disturbs it.
 
 use super::*;
+use crate::nfs::scripted_server::ServerState;
 
 #[tokio::test]
 async fn probe_survives_a_lost_connection_and_follows_a_rekey() {
@@ -44,9 +45,13 @@ async fn unanswered_probes_do_not_close_the_connection() {
     server.behavior(Behavior::Mute);
     let calls = server.world().seen.len();
     let overdue = async {
-        server
-            .skip_after(2 * CALL_TIMEOUT, |world| world.seen.len() > calls)
-            .await;
+        // The probe is also sent on a second connection, which must be open before the connections are counted.
+        let both_sent = |world: &ServerState| {
+            let probes = world.seen[calls..].iter();
+            let write = NFS_PROGRAM::NFSPROC3_WRITE;
+            probes.filter(|call| call.procedure == write).count() == 2
+        };
+        server.skip_after(2 * CALL_TIMEOUT, both_sent).await;
         // The connection's own timer, which is overdue now, fires before this one.
         tokio::time::sleep(Duration::from_millis(1)).await;
     };
