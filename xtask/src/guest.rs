@@ -149,6 +149,10 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
         .copied()
         .collect();
     let folder = cache.join(format!("{kind}-6.1-{:016x}", version::of(&texts)));
+    // Tests ask for the guest concurrently, and all builds share one directory.
+    std::fs::create_dir_all(cache)?;
+    let lock = std::fs::File::create(cache.join("linux.lock"))?;
+    lock.lock()?;
     if folder.join("vmlinux").exists() && folder.join("initramfs.cpio").exists() {
         return Ok(folder);
     }
@@ -162,7 +166,6 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
         false => folder.with_extension("work"),
     };
     let _ = std::fs::remove_dir_all(&work);
-    std::fs::create_dir_all(cache)?;
     // This fails if another user has created the directory.
     std::fs::create_dir(&work).with_context(|| format!("cannot create {}", work.display()))?;
     let recipe = work.join("recipe");

@@ -151,7 +151,7 @@ fn run_tasks(suite: &Suite, seed: u32, transcript: &mut Transcript) -> anyhow::R
         .tasks
         .iter()
         .map(|task| task.replace("{seed}", &seed.to_string()));
-    for task in tests.into_iter().chain(tasks) {
+    for task in tasks.chain(tests) {
         println!(
             "== {} ({} s): cargo xtask {task}",
             suite.name,
@@ -170,7 +170,8 @@ fn run_tasks(suite: &Suite, seed: u32, transcript: &mut Transcript) -> anyhow::R
         let counted = transcript.passed_count;
         let ended = transcript.record(command, std::io::stdout());
         ended.with_context(|| format!("`cargo xtask {task}` failed or timed out"))?;
-        transcript.passed_count = transcript.passed_count.max(counted + 1);
+        let least = counted + usize::from(!task.starts_with("guest "));
+        transcript.passed_count = transcript.passed_count.max(least);
     }
     Ok(())
 }

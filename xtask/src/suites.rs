@@ -32,7 +32,7 @@ pub struct Suite {
     pub description: &'static str,
     /// The tests that `cargo xtask test --suite NAME` runs.
     pub tests: Patterns,
-    /// The xtask command lines that run next. `{seed}` stands for a new number in each run.
+    /// The xtask command lines that `.ci/long` runs first. `{seed}` stands for a new number in each run.
     pub tasks: &'static [&'static str],
     /// The tests that those commands run. The suite fails unless their output shows that each has passed.
     pub task_tests: Patterns,

@@ -11,9 +11,11 @@ pub const QUICK: Suite = Suite {
     tests: &[
         "*",
         "!clusterd/tests",
+        "!storage-broker/lun/tests/layout::files::requests_match_a_model_on_block_devices",
         "!storage-broker/rbd/tests",
         "!storage-broker/smb/tests",
         "!storage-broker/tests",
+        "!tests/src::wire::tests::capture_stays_in_its_namespace",
         "!tests/tests",
         "!vmm/tests",
         "tests/tests/cluster::balance::dry_run_explains_and_run_migrates_live",
@@ -33,7 +35,57 @@ const CLUSTER: Suite = Suite {
     tier: Tier::Cluster,
     tests: &[
         "*",
+        "!storage-broker/tests/broker::conformance::luns::dev_mock_array",
+        "!tests/tests/cluster::absence",
+        "!tests/tests/cluster::attack::no_secret_leaks_into_files_or_processes",
+        "!tests/tests/cluster::bad_volumes",
+        "!tests/tests/cluster::balance",
+        "!tests/tests/cluster::garbage",
         "!tests/tests/cluster::network",
+        "!tests/tests/cluster::observability",
+        "!tests/tests/cluster::smp",
+        "!tests/tests/field::backed_disks",
+        "!tests/tests/field::bridges",
+        "!tests/tests/field::clocks",
+        "!tests/tests/field::contexts",
+        "!tests/tests/field::devices",
+        "!tests/tests/field::directory",
+        "!tests/tests/field::drain_waits",
+        "!tests/tests/field::exports",
+        "!tests/tests/field::fences",
+        "!tests/tests/field::generated_requests",
+        "!tests/tests/field::guests",
+        "!tests/tests/field::host_shutdown",
+        "!tests/tests/field::identity",
+        "!tests/tests/field::images",
+        "!tests/tests/field::imports",
+        "!tests/tests/field::mail",
+        "!tests/tests/field::members",
+        "!tests/tests/field::migrations",
+        "!tests/tests/field::network_faults",
+        "!tests/tests/field::nfs_exports",
+        "!tests/tests/field::operations",
+        "!tests/tests/field::owners",
+        "!tests/tests/field::prepared_disks",
+        "!tests/tests/field::qemu",
+        "tests/tests/field::qemu::hosts::a_node_without_kvm_runs_qemu_guests_and_exports",
+        "tests/tests/field::qemu::limits::limits_and_networks_change_live_and_migrate",
+        "!tests/tests/field::readme",
+        "!tests/tests/field::recovery",
+        "tests/tests/field::recovery::restored_cluster_runs_its_vms",
+        "!tests/tests/field::remotes",
+        "tests/tests/field::remotes::vm_moves_with_its_disks_and_snapshots",
+        "!tests/tests/field::scheduling",
+        "!tests/tests/field::site_changes",
+        "!tests/tests/field::snapshot_merges",
+        "!tests/tests/field::stale_records",
+        "!tests/tests/field::system_disk",
+        "!tests/tests/field::templates",
+        "!tests/tests/field::thin_images",
+        "!tests/tests/field::trash",
+        "!tests/tests/field::uplinks",
+        "!tests/tests/field::usage_history",
+        "!tests/tests/field::watchdogs",
         "!vmm/tests/monitor::linux",
     ],
     ..optional(
@@ -43,7 +95,10 @@ const CLUSTER: Suite = Suite {
 };
 
 /// Tests that must not run beside others.
-pub const ALONE: Patterns = &[];
+pub const ALONE: Patterns = &[
+    "tests/tests/cluster::linux_guest",
+    "tests/tests/cluster::network",
+];
 
 /// Ignored functions that are no tests.
 pub const NOT_TESTS: Patterns = &[
@@ -149,6 +204,7 @@ pub const SUITES: &[Suite] = &[
     // The required suites take at most 45 minutes each on two cores, and five hours together.
     Suite {
         tests: &["tests/tests/field::main_job"],
+        tasks: &["guest database"],
         ..required("main-job", "a database in Linux through migration, drain, balancing and failover on NFS, SMB, Ceph and a LUN")
     },
     Suite {
@@ -177,6 +233,11 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         tests: &[
+            "tests/tests/cluster",
+            "!tests/tests/cluster::cutover_failures",
+            "!tests/tests/cluster::linux_guest",
+            "!tests/tests/cluster::network",
+            "!tests/tests/cluster::smp",
             "tests/tests/field",
             "!tests/tests/field::cloud_image",
             "!tests/tests/field::compat",
@@ -189,21 +250,23 @@ pub const SUITES: &[Suite] = &[
             "!tests/tests/field::remotes::the_remote_failure_table_holds_with_copied_disks",
             "!tests/tests/field::sessions",
         ],
-        ..required("field", "administrators' scenarios: outages, recovery, backups, snapshots, users and alerts")
+        ..required("field", "administrators' scenarios: outages, recovery, balancing, backups, snapshots, users, alerts and bad input")
     },
     Suite {
-        tests: &["tests/tests/field::qemu"],
-        ..required("qemu", "QEMU guests: transports, post-copy, hot-plugging, hot-adding, firmware and validation; needs KVM")
+        tests: &["tests/tests/field::qemu", "tests/tests/field::readme::tour_ends_with_a_shell_in_the_guest"],
+        ..required("qemu", "QEMU guests: transports, post-copy, hot-plugging, hot-adding, firmware, validation and the README's tour; needs KVM")
     },
     Suite {
         tests: &[
-            "tests/tests/cluster",
-            "!tests/tests/cluster::cutover_failures",
+            "tests/tests/cluster::linux_guest",
+            "tests/tests/cluster::network",
+            "tests/tests/cluster::smp",
             "vmm/tests/monitor",
             "!vmm/tests/monitor::linux::linux_with_two_processors_migrates",
             "!vmm/tests/monitor::taps::tap_is_isolated_in_its_vlan",
             "!vmm/tests/monitor::taps::trunk_carries_only_its_vlans",
         ],
+        tasks: &["guest linux"],
         ..required("kvm", "the built-in VMM under KVM, alone and in clusters, with Linux and open TCP connections; needs KVM")
     },
     Suite {
@@ -264,9 +327,9 @@ pub const SUITES: &[Suite] = &[
 
     // Optional suites: larger bounds, rarer environments, and benchmarks.
     Suite { tests: &["tests/tests/cluster::cutover_failures"], ..optional("qemu-cutover", "the cutover's failure table with QEMU on each TCP transport") },
-    Suite { tests: &["tests/tests/field::knfsd"], ..optional("knfsd", "Debian's kernel NFS server: default exports, slow disks and limits") },
-    Suite { tests: &["tests/tests/field::cloud_image", "tests/tests/field::readme"], ..optional("cloud-image", "a Debian cloud image with cloud-init, and the README's tour with it") },
-    Suite { tests: &["vmm/tests/monitor::linux::linux_with_two_processors_migrates"], ..optional("smp", "Linux with two vCPUs in the built-in VMM; needs KVM") },
+    Suite { tests: &["tests/tests/field::knfsd"], ..tasks("knfsd", &["guest knfsd"], "Debian's kernel NFS server: default exports, slow disks and limits") },
+    Suite { tests: &["tests/tests/field::cloud_image", "tests/tests/field::readme"], ..tasks("cloud-image", &["guest cloud"], "a Debian cloud image with cloud-init, and the README's tour with it") },
+    Suite { tests: &["vmm/tests/monitor::linux::linux_with_two_processors_migrates"], ..tasks("smp", &["guest linux-smp"], "Linux with two vCPUs in the built-in VMM; needs KVM") },
     tasks("tests", &["test --all"], "every test that is not ignored, with its larger samples"),
     tasks("model", &["model --deep"], "the protocol model with larger bounds"),
     tasks("crash", &["crash --points 100000 --seed {seed}"], "100,000 power losses under the Raft log"),
