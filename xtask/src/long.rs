@@ -118,7 +118,8 @@ fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
         .filter(|it| suite.selects(it) || suite.tasks_run(it));
     let result = run_tasks(suite, seed, &mut transcript).and_then(|()| transcript.judge(expected));
     // Later tasks build whatever the checkout holds by then.
-    if !commit.ends_with('+') && git::here().differs(&commit, &suite.covers.concat()) {
+    let covered = suite.covers.concat();
+    if !covered.is_empty() && !commit.ends_with('+') && git::here().differs(&commit, &covered) {
         commit.push('+');
     }
     let run = Run {
