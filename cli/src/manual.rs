@@ -202,6 +202,9 @@ fn option_row(arg: &Arg) -> String {
         sentences.extend(default.map(|it| format!("Default: `{}`", it.display())));
     }
     let text = sentences.join(". ").replace('|', "\\|").replace('\n', " ");
+    // The reference must not depend on the user who generates it.
+    let own = std::env::temp_dir().join(format!("baton-dev-{}", nix::unistd::getuid()));
+    let text = text.replace(&own.display().to_string(), "/tmp/baton-dev-UID");
     format!("| `{}` | {text} |\n", name.join(" "))
 }
 
