@@ -1,6 +1,6 @@
 //! Implements the methods of gRPC services in a form that compiles quickly.
 //!
-//! `#[async_trait]` creates each future under lifetime bounds that name the service. The compiler then proves anew for
+//! `#[async_trait]` creates each future under lifetime bounds that name the service. The compiler then proves again for
 //! each service that every type inside its futures is `Send`, which takes seconds for a whole node. These macros create
 //! the futures in functions without such bounds.
 

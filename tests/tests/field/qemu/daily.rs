@@ -31,7 +31,7 @@ async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
     cluster.does("vm pause pc").await?;
     cluster.does("vm migrate pc --to n2").await?;
     let paused = async || Ok((cluster.vm(VM).await?.state() == VmState::Paused).then_some(()));
-    wait_until("it to stand still there too", paused).await?;
+    wait_until("the VM to be paused there too", paused).await?;
     cluster.does("vm resume pc").await?;
     guest_finds(&cluster, HAS_CD).await?;
 
