@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import grpc
 import pytest
+import requests
 from websocket import ABNF
 
 from harness.cluster import VOLUME, Cluster, dev_cluster
@@ -162,10 +163,20 @@ def test_a_session_survives_the_loss_of_its_node(cluster: Cluster, proxies: dict
     # This must remain the module's last test.
     browser, name = signed_in(proxies[program]), new_name()
     lost = browser.get("/v1/cluster")["node"]
-    cluster.kill(lost)
     body, retry = {"name": name, "spec": small_spec()}, {"Idempotency-Key": name}
-    wait_for("a change through another node", lambda: browser.request("POST", "/v1/vms", json=body, headers=retry).ok)
-    assert browser.get("/v1/cluster")["node"] != lost
-    assert browser.get("/v1/session")["user"] == "ann"
-    cluster.start(lost)
+
+    def creates() -> bool:
+        try:
+            return browser.request("POST", "/v1/vms", json=body, headers=retry).ok
+        except requests.ConnectionError:
+            # If a reused connection to the node fails, HAProxy closes the client's, and a browser then resends.
+            return False
+
+    cluster.kill(lost)
+    try:
+        wait_for("a change through another node", creates)
+        assert browser.get("/v1/cluster")["node"] != lost
+        assert browser.get("/v1/session")["user"] == "ann"
+    finally:
+        cluster.start(lost)
     cluster.wait_until_healthy()
