@@ -11,6 +11,19 @@
 //! A backup exists once its manifest does. The manifest is written last and removed first, so a crash leaves only marked
 //! files, which the next backup or prune removes.
 //!
+//! The files are qcow2, written in one pass with the header last. The checksum covers each block that a file defines, rather
+//! than the file's bytes, so writing and restoring need no second pass. A manifest lists its whole chain, and is ordered by
+//! its sequence number. Names and retention periods use the wall clock.
+//!
+//! A marker is written before a backup's data and removed after its manifest. Pruning does the reverse, dependents first.
+//! A deletion removes only the manifest, and leaves a marker of its own, which older releases ignore. Each deletion and prune
+//! then removes the marked files that no manifest lists. A failed verification leaves `.FILE.damaged` beside the damaged file,
+//! which starts a new chain.
+//!
+//! An encrypted file has a LUKS 1 header with a random master key, and its checksum covers that header and the ciphertext.
+//! A backup key is 256 random bits, so the header uses the minimum of PBKDF2 iterations. The manifest has version 2. Its
+//! specification is sealed, except for the UUID and tags that retention and access checks need.
+//!
 //! | Module | Purpose |
 //! |---|---|
 //! | `directory` | The storage that holds backups |
