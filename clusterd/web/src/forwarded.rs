@@ -28,6 +28,7 @@ pub fn client_address(
     client
 }
 
+/// Parses one forwarded address. Without a port it gets port 0, which is what the audit log then shows.
 fn parse(entry: &[u8]) -> Option<SocketAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
     let address = text.parse::<SocketAddr>().ok().or_else(|| {

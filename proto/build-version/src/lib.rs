@@ -19,6 +19,8 @@ use self::commit::Commit;
 
 /// Expands to a `&'static str` such as `0.2.0 (commit 1a2b3c4, levels 1-4)`. Each evaluation leaks the string.
 ///
+/// The commit does not reflect uncommitted changes. It is `unknown` outside a checkout or an archive from `git archive`.
+///
 /// The calling package must be directly below the workspace root, and depend on `cluster-model`.
 #[proc_macro]
 pub fn version(_: TokenStream) -> TokenStream {

@@ -8,6 +8,8 @@
 //!  last safety check             last keepalive    reset    reset at the latest, if the holder is killed
 //!        |------------ 40 s -----------|--- 10 s ---|--- 10 s ---|
 //! ```
+//! On a device whose shortest timeout exceeds 30 s, killing the holder can delay the reset until after the failover.
+//!
 //! Each connection carries one JSON request and one reply. A holder may be older than its daemon, so requests must not change.
 
 use std::io;
