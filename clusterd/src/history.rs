@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each node is the *source* of the points about its host, its VMs and their I/O on each volume. Copies merge in any
-//! order, so none of this needs the Raft log or a leader. `docs/design/history.md` explains the design.
+//! order, so none of this needs the Raft log or a leader. `docs/design/control-plane.md` explains the design.
 
 mod codec;
 mod journal;

@@ -1,4 +1,4 @@
-//! Serves an SMB share or an RBD pool to the monitors of this host. `docs/design/sessions.md` has the protocol.
+//! Serves an SMB share or an RBD pool to the monitors of this host. `docs/design/storage.md` has the protocol.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -3,6 +3,11 @@
 //! No request may reach a disk while the monitor's *gate* is closed, because another node may own the VM by then. The
 //! QEMU and export drivers mirror the gate in a [`RequestGate`], where requests wait instead of failing. A *drain* also
 //! waits for the requests in flight and flushes the disks, as a migration needs before it hands them over.
+//!
+//! NBD copies all data through a socket. A vhost-user-blk prototype saved about a third of the CPU time per request,
+//! with no clear difference in rate. It would need shared guest memory and a new hardware revision, and writes would
+//! still be copied for the replay log. QEMU's libblkio driver would keep the block layer, but Debian 12's QEMU 10
+//! lacks it.
 
 mod socket;
 #[cfg(test)]

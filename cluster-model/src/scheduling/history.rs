@@ -3,6 +3,9 @@
 //! The current demand is a good estimate for a VM whose load changes slowly or in steps. For an erratic VM it is a poor
 //! one, and the long mean is better. The history tells them apart by comparing two variances: around the long mean, and
 //! around a recent mean that follows slow changes.
+//!
+//! A fixed blend of the means does as well on erratic traces, but leaves several times the overload when loads change
+//! in steps.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 //!  authenticate ─► role ─► limits and validation ─► scope ─► handler
 //!       └───────────┴───────────────┴─────────────────┴─────────┴─► exit: audit, hide other VMs
 //! ```
-//! `grpc_service!` implements a gRPC service in this way. `docs/design/requests.md` explains the design.
+//! `grpc_service!` implements a gRPC service in this way. `docs/design/control-plane.md` explains the design.
 
 mod digest;
 mod exit;

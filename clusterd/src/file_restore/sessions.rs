@@ -1,4 +1,6 @@
 //! The backups that users have opened on this node. Each session has its own appliance.
+//!
+//! A session is not in the log, because it changes nothing, and a client can reopen it on another node.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Tracks which link leads to each peer that has several, and ends the connections on a link that has failed.
 //!
 //! The rest of the daemon knows a peer only by its own address. [`LinkChoice`] makes the decisions.
+//!
+//! The return of a better link moves only Raft's connections and new requests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};

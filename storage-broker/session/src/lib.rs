@@ -2,7 +2,7 @@
 //!
 //! A *disk* has a fencing token, which is stored with it, and a lock that one session holds at a time. Only that session
 //! can write the disk or change its token. The storage broker builds claims from these parts; see
-//! `docs/design/sessions.md`.
+//! `docs/design/storage.md`.
 //!
 //! A *private file* has a name that begins with [`PRIVATE_PREFIX`], may contain `/`, and has neither token nor lock. It
 //! is written once, as a [`Draft`]. A *shared file* has such a name too, but every host overwrites parts of it.

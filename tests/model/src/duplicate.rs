@@ -1,4 +1,4 @@
-//! A model of two clusters that both list one VM on a shared file. See docs/design/remotes.md.
+//! A model of two clusters that both list one VM on a shared file. See docs/design/migration.md.
 //!
 //! Both administrators start the VM, and take it from each other, at any time. Monitors die or are refused at any step.
 //! The storage does not compare tokens, so a claim can lower the file's token.

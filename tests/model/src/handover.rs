@@ -1,4 +1,4 @@
-//! A model of moving a VM between two clusters, each with its own log. See docs/design/remotes.md.
+//! A model of moving a VM between two clusters, each with its own log. See docs/design/migration.md.
 //!
 //! ```text
 //!  source log                               destination log

@@ -1,6 +1,6 @@
 //! A model of fencing hosts from a shared LUN with SCSI-3 persistent reservations. The product shares its rules for
-//! registration and eviction, but passes files on as `holders.rs` models. docs/design/reservations.md lists the rules,
-//! and the model's assumptions and limits.
+//! registration and eviction, but passes files on as `holders.rs` models. `rules.rs` lists the rules, and
+//! docs/design/luns.md the model's assumptions and limits.
 //!
 //! ```text
 //!  takeover   start ► revoke at the coordinator ► preempt ► read back ► settle ► confirm ► run

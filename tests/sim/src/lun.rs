@@ -10,6 +10,9 @@
 //! ```
 //!
 //! Node leases play no part: a replaced guest keeps writing until it is refused.
+//!
+//! Besides the gaps that `docs/design/verification.md` lists, it omits heartbeats, the fence test, files that replace
+//! others, and reports of several pages.
 
 mod array;
 mod broker;

@@ -1,4 +1,7 @@
 //! Compares moves between two clusters with moves inside one.
+//!
+//! A relay in user space delays and cuts the links. It holds data instead of dropping it, so the results do not
+//! include TCP's retransmission backoff.
 
 use std::time::{Duration, Instant};
 

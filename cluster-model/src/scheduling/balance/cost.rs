@@ -4,6 +4,8 @@
 //! sum over all hosts is least when their loads are equal. Load above 80 % costs much more, so overload is relieved first.
 //!
 //! CPU demand is the estimated mean of each VM. A VM without a history counts as its current demand, with no variance.
+//!
+//! The cost has no term for the pools of huge pages, so the balancer does not even them out.
 
 use super::{Fill, HYSTERESIS_PERMILLE, overload};
 use crate::ids::VmId;

@@ -1,4 +1,7 @@
 //! Probes each link to the peers with a small request on a connection of its own.
+//!
+//! A request needs no further port, and its reply reveals a failure in either direction. Nodes that do not probe each
+//! other try all links when they connect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

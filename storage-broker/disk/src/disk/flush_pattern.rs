@@ -2,6 +2,9 @@
 //!
 //! Such a guest's next write is sent as a stable WRITE, so that its flush needs no COMMIT. A wrong prediction costs the server
 //! one unnecessary sync, and never affects durability.
+//!
+//! The server's sync is part of a stable WRITE. It therefore counts in the latency that sets the settle time, and a
+//! connection that breaks during the sync needs a re-key.
 
 /// The flushes of one write each that start stable writes. A journaling file system alternates between flushing many
 /// writes and flushing one, which must not count.

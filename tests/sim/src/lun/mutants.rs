@@ -1,4 +1,7 @@
 //! The safety rules that a run can leave out, to show that the invariants notice.
+//!
+//! A mutant acts in the simulated array, log or runtime, or in a client. If it cannot, `Runtime::omits` disables a
+//! `Safeguard` inside the server, which the production runtime never does.
 
 use lun_server::Safeguard;
 

@@ -134,6 +134,7 @@ impl World {
         let stalls = self.chance(self.weather.get().stalls / 4);
         self.pause(if stalls { 100..6_000 } else { 0..1 }).await;
         let process = self.hosts[host].process();
+        // A coroutine cannot wait for the writer's real mutex, so the file's other threads pause instead.
         let mutex = origin.map(|it| process.file_mutex(it.target.file, &self.executor));
         let (mut work, mut thread, mut has_mutex) = (Some(work), Thread(None), false);
         let run = poll_fn(|_| {

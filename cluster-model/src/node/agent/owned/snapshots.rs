@@ -32,6 +32,8 @@ impl Owned<'_> {
             return Some(discard);
         }
         let (vm, token) = (self.vm.id, self.record().token);
+        // Under a monitor from before level 3, the newest deleted snapshot stays until the next snapshot, migration
+        // or restart.
         let can_resume = monitor.attends.resumes_snapshots;
         let before = self.vm.first_pending_snapshot();
         // A snapshot that the monitor has taken is recorded first. An old monitor cannot check whether it has taken one.
