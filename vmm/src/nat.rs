@@ -7,6 +7,8 @@
 //! ```
 //! Each MAC address gets its own *gateway*, for as long as a monitor is connected for it. Both sides of a migration share
 //! that gateway, so TCP connections survive. They receive the same frames, and the monitor without a run permit drops them.
+//!
+//! The usage history counts this traffic. The Prometheus metrics do not, because they are per tap.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -2,6 +2,8 @@
 //!
 //! QEMU suspends its throttling while it drains a disk, so a limit never delays a pause, a reset or the cutover. A limit in the
 //! monitor would hold back the very requests that QEMU then waits for. The monitor's own I/O, such as a backup, is not limited.
+//!
+//! QEMU may merge adjacent requests into one, and lets an idle disk use a tenth of a second's allowance at once.
 
 use std::sync::Arc;
 

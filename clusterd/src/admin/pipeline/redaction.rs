@@ -2,6 +2,9 @@
 //!
 //! Messages about a caller's VM can name any other: the owner of a MAC address, the partner in a rule, the cause of a
 //! preemption. They are worded in many places, and some are stored, so they are filtered here and not at their sources.
+//!
+//! The filter knows only the current names. A stored message can still name a VM that has since been deleted or renamed,
+//! and an ordinary word is replaced if another team's VM has that name.
 
 use std::collections::BTreeSet;
 

@@ -40,6 +40,7 @@ impl Disk {
     }
 
     /// Replaces the original with a copy. The stated format holds only for a copy that was evidently not converted.
+    /// Any other copy is identified by its contents, unless its name ends in `.raw`.
     fn use_copy(&mut self, copy: PathBuf) {
         let ending = copy.extension().unwrap_or_default();
         if self.is_device || ending != Path::new(&self.location).extension().unwrap_or_default() {

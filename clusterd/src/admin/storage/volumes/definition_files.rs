@@ -2,7 +2,7 @@
 //!
 //! A definition is the private file `.baton-vms/UUID.json`. One that names a disk file unknown to this cluster is never
 //! removed: after a restore from an older backup, or in a new cluster, it is all that is left of its VM. Nor is one
-//! replaced while its VM's record may be older.
+//! replaced while its VM's record may be older. It contains cloud-init data, so only the cluster's uid may read it.
 //!
 //! Files in the trash keep their names, so a restored record would take them for its VM's current disks. Their
 //! definition therefore stays as long as they do, and is marked as [`Superseded`].
