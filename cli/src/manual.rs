@@ -80,6 +80,48 @@ fn every_link_resolves() {
     assert!(count > 100 && broken.is_empty(), "{broken:#?}");
 }
 
+fn names_a_level(text: &str) -> bool {
+    let text = text.to_lowercase();
+    let mut rests = text.split("level ").skip(1);
+    rests.any(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
+}
+
+/// The pages below `docs` that no program generates, with their paths from there.
+fn handwritten_pages() -> Vec<(PathBuf, String)> {
+    let docs = root().join("docs");
+    let written = pages()
+        .into_iter()
+        .filter(|(_, text)| !text.contains("<!-- Generated from "));
+    written
+        .filter_map(|(path, text)| Some((path.strip_prefix(&docs).ok()?.to_owned(), text)))
+        .collect()
+}
+
+#[test]
+fn the_manual_stays_short() {
+    let pages = handwritten_pages();
+    let words = pages.iter().flat_map(|(_, text)| text.split_whitespace());
+    let count = words.count();
+    assert!((10_000..=60_000).contains(&count), "{count} words");
+}
+
+#[test]
+fn only_the_upgrade_and_development_pages_name_levels_and_commits() {
+    let releases = std::fs::read_to_string(root().join("tests/releases/index.txt")).unwrap();
+    let releases = releases.lines().filter(|line| !line.starts_with('#'));
+    let releases: Vec<&str> = releases.filter(|line| !line.is_empty()).collect();
+    for (path, text) in handwritten_pages() {
+        if path.ends_with("how-to/upgrade.md") || path.starts_with("development") {
+            continue;
+        }
+        for line in text.lines() {
+            let names_a_commit = releases.iter().any(|release| line.contains(release));
+            let is_allowed = !names_a_level(line) && !names_a_commit;
+            assert!(is_allowed, "{}: {line}", path.display());
+        }
+    }
+}
+
 /// Lists the files at or below `path`.
 fn sources(path: PathBuf) -> Vec<PathBuf> {
     match path.read_dir() {

@@ -40,7 +40,7 @@ const RULES: &str = "\
   objects with `name`, `created` and `changes`.
 - `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
 - An omitted field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
-- Fields that end in `_mib`, `_bytes`, `_s` or `_ms` also accept [values with a unit](input.md), such as `4GiB` or `5m`.
+- Fields that end in `_mib`, `_bytes`, `_s` or `_ms` also accept [values with a unit](limits.md#spellings), such as `4GiB` or `5m`.
 - NICs without a `mac` match the VM's existing ones by `nic_slots`, then by network if NICs are only added or only
   removed, then in order.
 - Disks without a `path` match by `serial`, then by `slot`, then in order. If a disk's slot, serial number or size
@@ -59,12 +59,16 @@ impl Api {
         Api(files.find(|it| it.name() == "admin.proto").unwrap())
     }
 
-    /// The comment before an element, on one line.
+    /// The comment before an element, on one line. It omits what applies only below some format level.
     fn comment(&self, path: &[i32]) -> String {
         let locations = &self.0.source_code_info.as_ref().unwrap().location;
         let location = locations.iter().find(|it| it.path == path).unwrap();
         let words: Vec<&str> = location.leading_comments().split_whitespace().collect();
-        words.join(" ")
+        let comment = words.join(" ");
+        let sentences = comment.split_inclusive(". ");
+        let is_about_levels = |it: &&str| !it.starts_with("From ") && super::names_a_level(it);
+        let kept: String = sentences.filter(|it| !is_about_levels(it)).collect();
+        kept.trim_end().to_owned()
     }
 
     /// Appends the table of a message, and then those of the messages that it contains.

@@ -42,7 +42,7 @@ const FEATURES: [(&str, Feature); 7] = [
 #[test]
 fn the_volume_kinds_are_current() {
     let mut page = String::from(
-        "The table assumes that the storage passes the test in `volume add`. See also [Choose storage](../how-to/choose-storage.md).\n\n",
+        "The table assumes that the storage passes the test in `volume add`. See also [Choose storage](../how-to/storage.md#choose-storage).\n\n",
     );
     let mut row = |label: &str, cells: [String; KINDS.len()]| {
         writeln!(page, "| {label} | {} |", cells.join(" | ")).unwrap();

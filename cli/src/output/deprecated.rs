@@ -1,4 +1,4 @@
-//! Adds deprecated fields to JSON output, next to the fields that replaced them. docs/reference/older-releases.md lists them.
+//! Adds deprecated fields to JSON output, next to the fields that replaced them. docs/how-to/upgrade.md#deprecated-names lists them.
 
 use std::time::UNIX_EPOCH;
 

@@ -2,7 +2,7 @@
 //!
 //! A node must stop at an entry that it cannot read, because skipping it would make the replicas diverge. New
 //! commands and fields are therefore written only after all nodes support them *and* an administrator has ruled out a
-//! downgrade ([`crate::Command::RaiseLevel`]). docs/reference/levels.md lists the levels.
+//! downgrade ([`crate::Command::RaiseLevel`]). docs/how-to/upgrade.md#releases-and-format-levels lists the levels.
 //!
 //! ```text
 //!  nodes of levels 1–1 1–1 1–1   level 1

@@ -1,4 +1,4 @@
-//! A cluster as a JSON document, for running the planners offline. docs/reference/plan-file.md describes the format.
+//! A cluster as a JSON document, for running the planners offline. docs/how-to/placement.md#plan-file describes the format.
 //!
 //! An isolated node is described as lost, so an offline plan restarts the VMs that it still runs.
 

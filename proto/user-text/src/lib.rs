@@ -1,5 +1,5 @@
 //! Reads text that users write, and escapes text that they read. Every program uses this crate, so all accept the same
-//! spellings; `docs/reference/input.md` lists them.
+//! spellings; `docs/reference/limits.md#spellings` lists them.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -29,7 +29,7 @@ const TAKE_A_SNAPSHOT: &[&str] = &["vm snapshot create", "vm backup", "vm clone"
 
 const REFUSALS: &[Refusal] = &[
     Refusal {
-        page: "how-to/storage.md",
+        page: "how-to/upgrade.md",
         commands: &["vm resize"],
         applies: |vm| !vm.snapshots.is_empty(),
         message: "has snapshots",

@@ -93,7 +93,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Compare the usage with the limits in `clusterctl quota list`.",
             "Shrink or delete VMs, or delete snapshots. An admin can empty the trash, or raise the limit with `clusterctl quota set`.",
         ],
-        manual: Some("how-to/teams.md#what-counts"),
+        manual: Some("how-to/access.md#what-counts"),
     },
     ErrorCode {
         name: "E-REMOTE",
@@ -119,7 +119,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Compare the nodes with `clusterctl node list`. `clusterctl why vm/NAME` gives each node's reason.",
             "Choose another node, stop or shrink VMs, or add a node. For vCPUs, you can raise `cpu_overcommit`.",
         ],
-        manual: Some("concepts/scheduling.md#capacity"),
+        manual: Some("how-to/placement.md#capacity"),
     },
     ErrorCode {
         name: "E-RULE",

@@ -25,7 +25,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "`clusterctl vm export` is running, or was killed before it could end the export.",
         ],
         next_steps: &["End that command, or run `clusterctl vm stop NAME`."],
-        manual: Some("how-to/export.md"),
+        manual: Some("how-to/import.md#export-disks"),
     },
     ErrorCode {
         name: "E-FOREIGN",
@@ -61,7 +61,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Find the key's ID in `clusterctl backup list`.",
             "Pass that key with `--key-file`, or store it with `clusterctl backup key add`.",
         ],
-        manual: Some("how-to/backup-encryption.md"),
+        manual: Some("how-to/backup.md#encrypt-backups"),
     },
     ErrorCode {
         name: "E-SNAPSHOT",
@@ -88,7 +88,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "Check `clusterctl volume list` and the alerts in `clusterctl status`. Fix the storage, and repeat \
              the command.",
         ],
-        manual: Some("concepts/storage.md#when-an-operation-fails"),
+        manual: Some("how-to/storage.md#when-an-operation-fails"),
     },
     ErrorCode {
         name: "E-VOLUME",
