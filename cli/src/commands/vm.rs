@@ -1,8 +1,20 @@
 //! `clusterctl vm`: manages virtual machines.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `query`, `checks` | Look up VMs, and check requests |
+//! | `sizes`, `compute`, `device_options`, `devices`, `san`, `cloud_init`, `notes`, `scheduling` | Options and their text |
+//! | `changes`, `disk_files`, `image_disks`, `disks`, `hotplug` | Pending changes, and disk files |
+//! | `show`, `listing`, `each` | Show and select VMs |
+//! | `console`, `export`, `screen`, `ssh` | Connect to a guest |
+//! | `outcome`, `stop`, `power`, `delete`, `forget` | Power actions and removal |
+//! | [`create`], `set`, `migrate` | Create, change and move a VM |
+//! | `snapshot`, `backup`, `clone`, `restore`, `import`, `apply` | Copy VMs, and create them from other sources |
 
 pub(crate) mod apply;
 pub(crate) mod backup;
 mod changes;
+pub(crate) mod checks;
 pub(crate) mod clone;
 mod cloud_init;
 mod compute;
@@ -21,6 +33,7 @@ mod image_disks;
 pub(crate) mod import;
 mod migrate;
 mod notes;
+mod outcome;
 pub(crate) mod power;
 mod query;
 pub(crate) mod restore;
@@ -37,18 +50,17 @@ pub(crate) mod stop;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{NetworkListRequest, VmStartRequest, VmState, Wish};
+use proto::admin::{VmStartRequest, VmState, Wish};
 
+use self::outcome::await_and_print;
 pub(super) use self::query::list;
-use self::query::{POLL_INTERVAL, await_and_print, watch};
 use crate::Context;
-use crate::client::{CliError, Connection};
+use crate::client::CliError;
 use crate::output::{self, Format};
 
 pub use migrate::{MigrateArgs, MoveStorageArgs, migrate};
 pub use query::{find, wait_for};
 pub use sizes::{parse_bytes, parse_mib};
-pub(crate) use user_text::mac;
 
 // `Command` is public, so a new variant there would break programs that match on it.
 #[derive(Debug, Subcommand)]
@@ -289,22 +301,6 @@ Examples:
     MoveStorage(MoveStorageArgs),
 }
 
-/// Refuses a node that predates dry runs and VLANs. It would ignore those fields, and so apply a dry run or drop a
-/// VLAN. `NetworkList` arrived in the same release, and serves as the probe.
-async fn require_network_api(connection: &mut Connection) -> Result<(), CliError> {
-    match connection
-        .api
-        .network_list(NetworkListRequest::default())
-        .await
-    {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::Local(
-            "this node's release does not support the request; see: clusterctl cluster upgrade status"
-                .into(),
-        )),
-        _ => Ok(()),
-    }
-}
-
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create(args) => create::run(c, &args).await,
@@ -372,15 +368,4 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Migrate(args) => migrate(c, args).await,
         Command::MoveStorage(args) => migrate::move_storage(c, args).await,
     }
-}
-
-/// Refuses an empty name for a new VM before any disk is copied. `remedy` is appended to the error.
-pub(crate) fn require_name(name: &str, remedy: &str) -> Result<(), CliError> {
-    if name.trim().is_empty() {
-        return Err(CliError::Refused {
-            code: "E-NAME".into(),
-            message: format!("the VM needs a name made of a-z, 0-9 and '-'; {remedy}"),
-        });
-    }
-    Ok(())
 }

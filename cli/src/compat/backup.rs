@@ -4,7 +4,7 @@ use proto::admin::{ClientTransfer, SnapshotAction, VmView};
 use vm_backup::{Manifest, Repository};
 
 use crate::client::{CliError, Connection};
-use crate::commands::vm::backup::local::Job;
+use crate::commands::vm::backup::job::Job;
 use crate::commands::vm::{find, snapshot};
 use crate::{Context, output, span};
 

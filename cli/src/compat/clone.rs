@@ -3,7 +3,6 @@
 use proto::admin::{ImageView, SnapshotAction, VmBackupRequest, VmView};
 
 use crate::client::{CliError, Connection};
-use crate::commands::vm::clone::CloneArgs;
 use crate::commands::vm::{find, snapshot};
 use crate::upload::{self, Destination};
 use crate::{Context, output};
@@ -13,15 +12,16 @@ pub(crate) async fn copy_disks(
     c: &Context,
     connection: &mut Connection,
     vm: &VmView,
-    args: &CloneArgs,
+    name: &str,
+    volume: Option<&str>,
 ) -> Result<Vec<ImageView>, CliError> {
     let mut disks = Vec::new();
     let snapshot_name = format!("backup-clone-{:08x}", rand::random::<u32>());
     let copying = async {
         snapshot::take_temporary(c, connection, &vm.name, &snapshot_name).await?;
         for (number, disk) in vm.disks.iter().enumerate() {
-            let volume = args.volume.as_ref().unwrap_or(&disk.volume);
-            let to = Destination::disk(&args.name, number, volume);
+            let volume = volume.unwrap_or(&disk.volume);
+            let to = Destination::disk(name, number, volume);
             let from = VmBackupRequest {
                 name: vm.name.clone(),
                 snapshot: snapshot_name.clone(),

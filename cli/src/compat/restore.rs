@@ -2,24 +2,26 @@
 
 use std::process::ExitCode;
 
-use proto::admin::VmSpec;
+use proto::admin::{VmRestoreRequest, VmSpec};
 use vm_backup::Manifest;
 
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::vm::restore::RestoreArgs;
-use crate::commands::vm::{clone, create, devices, find, require_name};
+use crate::commands::vm::checks::require_name;
+use crate::commands::vm::{clone, create, devices, find};
 use crate::upload::{self, DiskSource};
 
 /// Uploads the disks and then creates the VM.
 pub(crate) async fn restore_in_steps(
     c: &Context,
     connection: &mut Connection,
-    args: RestoreArgs,
+    request: VmRestoreRequest,
     manifest: Manifest,
     disks: Vec<DiskSource>,
 ) -> Result<ExitCode, CliError> {
-    let name = args.name.unwrap_or_else(|| manifest.vm.clone());
+    let or_original =
+        |given: &str, original: &str| if given.is_empty() { original } else { given }.to_owned();
+    let name = or_original(&request.name, &manifest.vm);
     require_name(&name, "give one with --name")?;
     let mut spec: VmSpec = serde_json::from_value(manifest.spec)?;
     if name != manifest.vm {
@@ -33,10 +35,10 @@ pub(crate) async fn restore_in_steps(
     let volumes = spec
         .disks
         .iter()
-        .map(|it| args.volume.as_ref().unwrap_or(&it.volume).clone());
+        .map(|it| or_original(&request.volume, &it.volume));
     let sources = disks.into_iter().zip(volumes).map(Ok);
     let disks = upload::sources(c, connection, &name, sources).await?;
     clone::attach_disks(&mut spec, &disks);
     devices::keep_revision(&mut spec);
-    clone::create_with_disks(c, connection, (&name, spec, !args.no_start), &disks).await
+    clone::create_with_disks(c, connection, (&name, spec, request.start), &disks).await
 }

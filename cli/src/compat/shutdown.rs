@@ -4,7 +4,7 @@ use proto::admin::{VmView, Wish};
 
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::vm::{power, stop};
+use crate::commands::vm::stop;
 
 /// Refuses `--force` with `--no-wait`, because only a waiting client can power the VM off.
 pub(crate) fn check_options(c: &Context, force: bool) -> Result<(), CliError> {
@@ -24,7 +24,7 @@ pub(crate) async fn wait(
     before: &VmView,
     force: bool,
 ) -> Result<(VmView, &'static str), CliError> {
-    let outcome = match power::shut_down(c, connection, before, Wish::Shutdown).await {
+    let outcome = match stop::shut_down(c, connection, before, Wish::Shutdown).await {
         Err(CliError::Refused { code, .. }) if force && code == "E-TIMEOUT" => {
             let off = stop::power_off(c, connection, name);
             (off.await?, "did not shut down, and was powered off")

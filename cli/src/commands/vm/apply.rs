@@ -91,7 +91,7 @@ fn read(args: &ApplyArgs) -> Result<Vec<Document>, CliError> {
         ))
     })?;
     for document in &documents {
-        super::require_name(&document.name, "set `name` in the file")?;
+        super::checks::require_name(&document.name, "set `name` in the file")?;
     }
     Ok(documents)
 }

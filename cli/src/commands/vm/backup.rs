@@ -1,7 +1,8 @@
 //! `clusterctl vm backup`: backs a VM up to a volume or a local directory.
 
 mod download;
-pub(crate) mod local;
+pub(crate) mod job;
+mod local;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

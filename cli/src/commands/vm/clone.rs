@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState};
 
-use super::{await_and_print, create, find};
+use super::outcome::await_and_print;
+use super::{create, find};
 use crate::client::{CliError, Connection};
 use crate::compat::clone::copy_disks;
 use crate::{Context, operations, upload};
@@ -20,10 +21,10 @@ pub struct CloneArgs {
     /// The VM to copy. It may be running.
     vm: String,
     /// The name of the copy.
-    pub(crate) name: String,
+    name: String,
     /// The volume for all disks. Default: each disk's own.
     #[arg(long, value_name = "VOLUME")]
-    pub(crate) volume: Option<String>,
+    volume: Option<String>,
     /// Do not start the copy.
     #[arg(long)]
     no_start: bool,
@@ -39,7 +40,7 @@ pub struct CloneArgs {
 
 /// Clones the VM, and waits until the copy is running.
 pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
-    super::require_name(&args.name, "give one for the clone")?;
+    super::checks::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
     let has_disks = !find(&mut connection, &args.vm).await?.disks.is_empty();
     let cloud_init = args.cloud_init.for_clone()?;
@@ -117,7 +118,7 @@ async fn clone_in_steps(
     }
     let disks = match vm.disks.is_empty() {
         true => Vec::new(),
-        false => copy_disks(c, &mut connection, &vm, &args).await?,
+        false => copy_disks(c, &mut connection, &vm, &args.name, args.volume.as_deref()).await?,
     };
     attach_disks(&mut spec, &disks);
     super::devices::keep_revision(&mut spec);
@@ -154,7 +155,7 @@ pub(crate) async fn create_with_disks(
 ) -> Result<ExitCode, CliError> {
     let supported = async {
         if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-            super::require_network_api(connection).await?;
+            super::checks::require_network_api(connection).await?;
         }
         super::devices::require_device_options(connection, &spec).await
     };

@@ -11,9 +11,10 @@ use proto::admin::{
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, random_mac};
+use super::disk_files;
+use super::outcome::await_and_print;
 use super::scheduling::SchedulingArgs;
 use super::sizes::{parse_mib, parse_mib_u32};
-use super::{await_and_print, disk_files};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::{image, volume};
@@ -424,7 +425,7 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     }
     let access_warning = super::ssh::access_warning(&args.name, &spec, args.no_nic);
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-        super::require_network_api(&mut connection).await?;
+        super::checks::require_network_api(&mut connection).await?;
     }
     devices::require_device_options(&mut connection, &spec).await?;
     if spec.scheduling.is_some() {

@@ -2,7 +2,6 @@
 
 use proto::admin::{DiskLimits, NicModel, NicSpec};
 
-use super::devices::is_link_down;
 use crate::output;
 use crate::value_error::ValueError;
 
@@ -11,6 +10,15 @@ const BIT_ENDINGS: [&str; 4] = ["bit/s", "bits/s", "bit", "bps"];
 
 fn is_off(text: &str) -> bool {
     matches!(text, "" | "0" | "off" | "none")
+}
+
+/// Whether a link state means "disconnected".
+pub(super) fn is_link_down(word: &str) -> Result<bool, ValueError> {
+    match word {
+        "up" => Ok(false),
+        "down" => Ok(true),
+        _ => Err(ValueError::Property("link", "up or down")),
+    }
 }
 
 /// Parses a rate such as `50MB/s`, `10MiB` or `100Mbit/s` as bytes per second. `off` is 0.
@@ -62,7 +70,7 @@ pub(super) fn set_nic_option(nic: &mut NicSpec, option: &str) -> Result<(), Valu
     };
     match option.split_once('=').unwrap_or(("mac", option)) {
         ("network", name) => nic.bridge = name.to_owned(),
-        ("mac", mac) => (nic.mac, nic.mac_generated) = (super::mac::with_colons(mac), false),
+        ("mac", mac) => (nic.mac, nic.mac_generated) = (user_text::mac::with_colons(mac), false),
         ("vlan", id) => {
             nic.vlan = number(id, ValueError::Property("VLAN", "a number from 1 to 4094"))?;
         }

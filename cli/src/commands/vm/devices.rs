@@ -234,15 +234,6 @@ pub(super) fn boolean(word: &str) -> Result<bool, ValueError> {
         .map_err(|_| ValueError::Expected("true or false"))
 }
 
-/// Whether a link state means "disconnected".
-pub(super) fn is_link_down(word: &str) -> Result<bool, ValueError> {
-    match word {
-        "up" => Ok(false),
-        "down" => Ok(true),
-        _ => Err(ValueError::Property("link", "up or down")),
-    }
-}
-
 /// Refuses serial numbers, read-only disks and disconnected NICs on an older cluster, whose nodes would ignore them.
 pub(super) async fn require_device_options(
     connection: &mut Connection,

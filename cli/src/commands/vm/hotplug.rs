@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::admin::VmView;
 
-use super::watch;
+use super::query::watch;
 use crate::Context;
 use crate::client::{CliError, Connection};
 

@@ -224,7 +224,7 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
         ))
     };
     let mut import = Import::read(&args).map_err(refused)?;
-    super::require_name(&import.vm.name, "give one with --name")?;
+    super::checks::require_name(&import.vm.name, "give one with --name")?;
     let connected = async {
         let mut connection = c.connect().await?;
         Ok::<_, CliError>((cluster::networks(&mut connection).await?, connection))

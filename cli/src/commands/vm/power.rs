@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use proto::admin::{VmShutdownRequest, VmState, VmView, VmWishRequest, Wish};
 
-use super::{find, wait_for, watch};
+use super::query::{find, wait_for, watch};
+use super::stop::shut_down;
 use crate::client::{CliError, Connection};
 use crate::compat::shutdown;
 use crate::{Context, operations};
@@ -92,30 +93,6 @@ async fn shut_down_on_server(
         format!("✔ {name} {}", ended.summary)
     };
     c.print(&find(connection, name).await?, words)
-}
-
-/// Waits until the guest that ran `before` is gone.
-pub(crate) async fn shut_down(
-    c: &Context,
-    connection: &mut Connection,
-    before: &VmView,
-    wish: Wish,
-) -> Result<VmView, CliError> {
-    let name = &before.name;
-    eprintln!("asked the guest of {name} to shut down");
-    let is_gone = |vm: &VmView| match wish {
-        // Require the stopped state, because a VM that crashes meanwhile is restarted.
-        Wish::Shutdown => vm.state() == VmState::Stopped,
-        _ => vm.node.is_empty() || vm.started > before.started,
-    };
-    let vm = watch(connection, name, c.timeout, is_gone).await?;
-    if is_gone(&vm) {
-        return Ok(vm);
-    }
-    Err(CliError::timed_out(format!(
-        "the guest of {name} has not shut down within {} s, and keeps running; see its screen: clusterctl vm screenshot {name}, or power it off: clusterctl vm stop {name} --force",
-        c.timeout.as_secs()
-    )))
 }
 
 /// Waits until the VM's monitor has applied a new definition. Fails if it could not, and warns of an earlier failure.

@@ -1,13 +1,10 @@
 //! Looks up VMs, and waits for changes of their state.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use proto::admin::{VmListRequest, VmState, VmView};
 
-use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::output::{self, Format};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -41,42 +38,6 @@ pub async fn find(connection: &mut Connection, name: &str) -> Result<VmView, Cli
             code: "E-NOTFOUND".into(),
             message: format!("there is no VM {name}; try: clusterctl vm list"),
         })
-}
-
-/// Waits for `state` unless `--no-wait` is given, and prints the VM.
-pub(super) async fn await_and_print(
-    c: &Context,
-    connection: &mut Connection,
-    name: &str,
-    state: VmState,
-) -> Result<ExitCode, CliError> {
-    let vm = if c.no_wait {
-        find(connection, name).await?
-    } else {
-        if state == VmState::Running && c.output == Format::Table {
-            super::image_disks::announce_copies(connection, name).await;
-        }
-        wait_for(connection, name, state, c.timeout).await?
-    };
-    match c.output {
-        Format::Json => output::json(&vm)?,
-        Format::Table if c.no_wait => output::text(format!(
-            "{name} is {}, and should be {state}; see: clusterctl vm show {name}",
-            vm.state()
-        ))?,
-        Format::Table if state == VmState::Running => {
-            output::text(format!(
-                "✔ {name} runs on {} with fencing token t{}",
-                vm.node, vm.token
-            ))?;
-            super::image_disks::note_fills(&vm);
-            if let Some(hint) = super::ssh::hint(connection, &vm).await {
-                output::text(hint)?;
-            }
-        }
-        Format::Table => output::text(format!("✔ {name} is {state}"))?,
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Waits until the VM reaches `state`. Fails early if it should run but is held or paused.

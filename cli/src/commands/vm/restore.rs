@@ -29,13 +29,13 @@ pub struct RestoreArgs {
     from_volume: Option<String>,
     /// The VM's name. A new VM with another name than in the backup gets a new UUID and MAC addresses. Default: the name in the backup.
     #[arg(long, value_name = "NAME")]
-    pub(crate) name: Option<String>,
+    name: Option<String>,
     /// The volume for all disks. Default: the volumes named in the backup, or with --in-place the VM's own.
     #[arg(long, value_name = "VOLUME")]
-    pub(crate) volume: Option<String>,
+    volume: Option<String>,
     /// Do not start the VM.
     #[arg(long)]
-    pub(crate) no_start: bool,
+    no_start: bool,
     /// Replace the disks and hardware of the existing, stopped VM. It keeps its identity, and its disks go to the trash.
     #[arg(long)]
     in_place: bool,
@@ -47,7 +47,7 @@ pub struct RestoreArgs {
 /// Restores the backup, and waits until the VM is running.
 pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
     if let Some(name) = &args.name {
-        super::require_name(name, "give one with --name")?;
+        super::checks::require_name(name, "give one with --name")?;
     }
     let key = args
         .key_file
@@ -84,7 +84,7 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::FAILURE);
     }
     if !args.in_place && !operations::are_available(&mut connection).await? {
-        return restore_in_steps(c, &mut connection, args, manifest, disks).await;
+        return restore_in_steps(c, &mut connection, request, manifest, disks).await;
     }
     request.manifest_json = serde_json::to_string(&manifest)?;
     request.backup = manifest.name;

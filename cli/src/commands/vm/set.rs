@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
+use super::checks::require_network_api;
 use super::create::{hot_guest, on_end, transport};
-use super::device_options::DeviceEdit;
+use super::device_options::{DeviceEdit, is_link_down};
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, qemu_config};
 use super::scheduling::SchedulingArgs;
 use super::sizes::parse_mib;
-use super::{changes, find, power, require_network_api};
+use super::{changes, find, power};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::value_error::ValueError;
@@ -96,7 +97,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "NUMBER,OPTIONS", value_parser = DeviceEdit::of_nic)]
     edit_nic: Vec<DeviceEdit>,
     /// Connect or disconnect a network interface, such as 0=up or 0=down.
-    #[arg(long, value_name = "NUMBER=STATE", value_parser = |text: &str| device_value(text, "0=up", devices::is_link_down))]
+    #[arg(long, value_name = "NUMBER=STATE", value_parser = |text: &str| device_value(text, "0=up", is_link_down))]
     nic_link: Vec<(String, bool)>,
     /// Add a network interface, in the format of `vm create --nic`.
     #[arg(long, value_name = "NIC", value_parser = devices::nic)]
@@ -171,7 +172,7 @@ fn device_index<T>(
 
 /// The stored spelling of a NIC's address, if the text is any spelling of it.
 fn stored_mac(text: &str, nics: &[proto::admin::NicSpec]) -> String {
-    let address = super::mac::with_colons(text);
+    let address = user_text::mac::with_colons(text);
     let nic = nics.iter().find(|it| it.mac.eq_ignore_ascii_case(&address));
     let is_exact = nics.iter().any(|it| it.mac == text);
     nic.filter(|_| !is_exact)

@@ -10,7 +10,8 @@ use proto::admin::{
     Change, SnapshotAction, SnapshotDescribeRequest, SnapshotView, VmSnapshotRequest, VmView,
 };
 
-use super::{POLL_INTERVAL, find};
+use super::find;
+use super::query::POLL_INTERVAL;
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};

@@ -33,7 +33,7 @@ pub(super) fn map(
 ) -> Result<(), ImportError> {
     let known: BTreeSet<String> = vm.nics.iter().flat_map(Nic::names).collect();
     let is_match = |old: &str, name: &str| {
-        old == name || crate::commands::vm::mac::parse(old).is_some_and(|mac| mac == name)
+        old == name || user_text::mac::parse(old).is_some_and(|mac| mac == name)
     };
     if let Some((old, _)) = mappings
         .iter()

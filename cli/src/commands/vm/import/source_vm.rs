@@ -8,10 +8,10 @@ use cluster_model::replicated::limits;
 use cluster_model::replicated::state::{Compute, DiskLimits, NetworkBoot, VlanSet};
 pub(super) use proto::admin::{Bus, CloudInit, NicModel};
 use serde::Serialize;
+use user_text::mac;
 
 use super::error::ImportError;
 use super::settings::Setting;
-use crate::commands::vm::mac;
 use crate::output;
 use crate::upload::ImageFormat;
 
