@@ -20,12 +20,14 @@
 //! | [`contexts`] | Saved connections |
 //! | `logins` | The contexts that hold a session |
 //! | `invocation` | [`Context`], the global options |
+//! | `action` | A parsed command |
 //! | `backup_directory` | Local backup directories |
 //! | [`upload`] | Opens, converts and uploads images |
 //! | `operations` | Follows server-side operations |
 //! | [`local`] | A test cluster on this host |
 //! | [`commands`] | One module for each subcommand |
 //! | [`demo`] | `clusterctl demo` |
+//! | `tree` | The command tree |
 //! | `fuzzing` | Entry points for the fuzz targets |
 
 #![forbid(unsafe_code)]
@@ -34,6 +36,7 @@
 #[macro_use]
 mod stderr;
 
+mod action;
 mod backup_directory;
 mod ca_file;
 pub mod client;
@@ -57,6 +60,7 @@ mod prompt;
 mod shared_examples;
 pub mod span;
 mod text_file;
+mod tree;
 pub mod upload;
 mod user_data;
 mod value_error;
@@ -69,11 +73,9 @@ use std::process::ExitCode;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use action::Action;
 use client::{CliError, exit};
-use commands::{
-    audit, backup, balance, capacity, cluster, context, cpu, dev, events, explain, ha, image,
-    lease, migration, network, node, operation, plan, rule, token, ui, vm, volume, why,
-};
+use commands::explain;
 use contexts::ConnectionOptions;
 pub use invocation::Context;
 use output::Format;
@@ -186,123 +188,13 @@ fn secret(text: &str) -> Result<Secret, Infallible> {
     Ok(Secret::from_text(text))
 }
 
+// The commands outside the tree need no cluster.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create, configure, upgrade and recover the cluster.
-    #[command(subcommand)]
-    Cluster(cluster::AllCommands),
-    /// Manage nodes and host maintenance.
-    #[command(subcommand)]
-    Node(node::AllCommands),
-    /// Manage virtual machines (VMs).
-    #[command(subcommand)]
-    Vm(vm::AllCommands),
-    /// Manage storage volumes and their disk files.
-    #[command(subcommand)]
-    Volume(volume::AllCommands),
-    /// Manage VM networks.
-    #[command(subcommand)]
-    Network(network::Command),
-    /// Manage disk, ISO and firmware images.
-    #[command(subcommand)]
-    Image(image::AllCommands),
-    /// Manage VM backups and backup schedules.
-    #[command(subcommand)]
-    Backup(backup::AllCommands),
-    /// Track and cancel long-running operations, such as clones, backups and drains.
-    #[command(subcommand)]
-    Operation(operation::Command),
-    /// Show storage leases: which node may write to each disk, and with which fencing token.
-    #[command(subcommand)]
-    Lease(lease::Command),
-    /// Monitor and control live migrations.
-    #[command(subcommand)]
-    Migration(migration::Command),
-    /// Pair with other clusters and standalone hosts, to move VMs between them.
-    #[command(subcommand)]
-    Remote(commands::remote::Command),
-    /// Manage VM placement rules.
-    #[command(subcommand)]
-    Rule(rule::Command),
-    /// Balance VMs across nodes.
-    #[command(subcommand)]
-    Balance(balance::Command),
-    /// Inspect, simulate and suspend high availability (HA).
-    #[command(subcommand)]
-    Ha(ha::Command),
-    /// Show how many more VMs of a size fit in the cluster.
-    Capacity(capacity::Args),
-    /// Show the CPU that VMs get, and preview adding or removing hosts.
-    Cpu(cpu::Args),
-    /// Run the scheduler offline, on an exported cluster.
-    Plan(plan::Args),
-    /// Sign in with a password, and save the session in a context.
-    ///
-    /// Without -C, an address gets a context that is named after its cluster, unless an earlier
-    /// sign-in has created one.
-    Login(commands::login::Args),
-    /// End the context's session.
-    Logout,
-    /// Manage local users.
-    #[command(subcommand)]
-    User(commands::user::Command),
-    /// Configure sign-in with a directory or an OpenID Connect provider.
-    #[command(subcommand)]
-    SignIn(commands::sign_in::Command),
-    /// Manage access tokens.
-    #[command(subcommand)]
-    Token(token::AllCommands),
-    /// Limit the resources of each team's VMs.
-    #[command(subcommand)]
-    Quota(commands::quota::Command),
-    /// Manage saved cluster connections.
-    #[command(subcommand)]
-    Context(context::Command),
-    /// Show the audit log: changes, sign-ins, consoles, downloads and refusals.
-    #[command(after_help = "Examples:
-  clusterctl audit --since 7d --object vm/web
-  clusterctl audit --person ann@example.com --details
-  clusterctl audit --kind refusal --since 1h")]
-    Audit(audit::Args),
-    /// Show the resource usage of a VM, node or volume over up to a month.
-    #[command(after_help = "Examples:
-  clusterctl history vm/web
-  clusterctl history node/n1 --range 1d
-  clusterctl history volume/vol-a --range 31d -o json")]
-    History(commands::history::Args),
-    /// Configure alerts by mail.
-    #[command(subcommand)]
-    Mail(commands::mail::Command),
-    /// Show cluster events.
-    #[command(after_help = "Examples:
-  clusterctl events -f
-  clusterctl events --since 1h --severity warn
-  clusterctl events --object vm/web")]
-    Events(events::Args),
-    /// Explain the state and placement of a VM, node or migration.
-    #[command(after_help = "Examples:
-  clusterctl why vm/web
-  clusterctl why vm/web --not-on n3
-  clusterctl why node/n2")]
-    Why(why::Args),
-    /// Print a one-time link that signs a browser in to the web console with your permissions.
-    Ui,
+    #[command(flatten)]
+    Tree(Action),
     /// Describe an error code or a cluster setting. Needs no cluster.
     Explain(explain::Args),
-    /// Show the cluster's status (same as `cluster status`).
-    Status,
-    /// Move all VMs off one or more nodes (same as `node drain`).
-    #[command(alias = "evacuate")]
-    Drain(node::DrainArgs),
-    /// Allow a node to run VMs again (same as `node uncordon`).
-    Uncordon(node::UncordonArgs),
-    /// Live-migrate a VM to another node (same as `vm migrate`).
-    Migrate(vm::MigrateArgs),
-    /// Run a test cluster on this host.
-    #[command(subcommand)]
-    Dev(dev::AllCommands),
-    /// Demonstrate a migration, a drain and a failover with three nodes and real VMs on this host.
-    Demo(demo::Args),
     /// Print a shell completion script.
     ///
     /// For example: `clusterctl completion bash > /etc/bash_completion.d/clusterctl`.
@@ -458,47 +350,12 @@ async fn run(args: Args, output: Format, version: &str) -> Result<ExitCode, CliE
     let c = &context;
     // These commands use other tokens than the context's.
     let has_own_token = matches!(
-        args.command,
-        Command::Context(_) | Command::Dev(_) | Command::Demo(_)
+        &args.command,
+        Command::Tree(action) if matches!(action.path.split(' ').next(), Some("context" | "dev" | "demo"))
     );
     let outcome = match args.command {
-        Command::Cluster(command) => command.run(c).await,
-        Command::Status => cluster::status(c).await,
-        Command::Node(command) => command.run(c).await,
-        Command::Drain(args) => node::drain(c, args).await,
-        Command::Uncordon(args) => node::uncordon(c, args).await,
-        Command::Vm(command) => command.run(c).await,
-        Command::Migrate(args) => vm::migrate(c, args).await,
-        Command::Volume(command) => command.run(c).await,
-        Command::Network(command) => network::run(c, command).await,
-        Command::Image(command) => command.run(c).await,
-        Command::Backup(command) => command.run(c).await,
-        Command::Operation(command) => operation::run(c, command).await,
-        Command::Lease(command) => lease::run(c, command).await,
-        Command::Migration(command) => migration::run(c, command).await,
-        Command::Remote(command) => commands::remote::run(c, command).await,
-        Command::Rule(command) => rule::run(c, command).await,
-        Command::Balance(command) => balance::run(c, command).await,
-        Command::Ha(command) => ha::run(c, command).await,
-        Command::Capacity(args) => capacity::run(c, args).await,
-        Command::Cpu(args) => cpu::run(c, args).await,
-        Command::Plan(args) => plan::run(c, args).await,
-        Command::Login(args) => commands::login::run(c, args).await,
-        Command::Logout => commands::login::logout(c).await,
-        Command::User(command) => commands::user::run(c, command).await,
-        Command::SignIn(command) => commands::sign_in::run(c, command).await,
-        Command::Token(command) => command.run(c).await,
-        Command::History(args) => commands::history::run(c, args).await,
-        Command::Mail(command) => commands::mail::run(c, command).await,
-        Command::Quota(command) => commands::quota::run(c, command).await,
-        Command::Context(command) => context::run(c, command).await,
-        Command::Audit(args) => audit::run(c, args).await,
-        Command::Events(args) => events::run(c, args).await,
-        Command::Ui => ui::run(c).await,
-        Command::Why(args) => why::run(c, args).await,
+        Command::Tree(action) => action.run(c).await,
         Command::Explain(args) => explain::run(output, &args).map(|()| ExitCode::SUCCESS),
-        Command::Dev(command) => command.run(c).await,
-        Command::Demo(args) => demo::run(c, args).await,
         Command::Completion { shell } => {
             let name = "clusterctl";
             clap_complete::generate(shell, &mut Args::command(), name, &mut std::io::stdout());

@@ -15,6 +15,10 @@ const CELL_CHARS_MAX: usize = 60;
 
 /// `audit`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  clusterctl audit --since 7d --object vm/web
+  clusterctl audit --person ann@example.com --details
+  clusterctl audit --kind refusal --since 1h")]
 pub struct Args {
     /// Show only requests from this recent period, such as 30s, 10m, 2h or 7d.
     #[arg(long, value_parser = span::millis)]

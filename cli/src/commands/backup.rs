@@ -1,8 +1,8 @@
 //! `clusterctl backup`: lists, verifies, prunes and deletes VM backups on a volume or in a local directory.
 
-mod delete;
-mod files;
-mod key;
+pub(crate) mod delete;
+pub(crate) mod files;
+pub(crate) mod key;
 mod progress;
 pub(crate) mod schedule;
 
@@ -19,35 +19,6 @@ use crate::backup_directory::{self, Lock};
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
 use crate::{Context, operations, span};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Command),
-    /// Delete one backup, even a damaged one. All other backups stay restorable.
-    #[command(alias = "rm")]
-    Delete(delete::Args),
-    /// Manage the keys that encrypt backups.
-    #[command(subcommand)]
-    Key(key::Command),
-    /// List the file systems in a backup, or a directory in one.
-    Files(files::ListArgs),
-    /// Save one file from a backup.
-    Extract(files::ExtractArgs),
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => run(c, command).await,
-            AllCommands::Delete(args) => delete::run(c, args).await,
-            AllCommands::Key(command) => key::run(c, command).await,
-            AllCommands::Files(args) => files::list(c, args).await,
-            AllCommands::Extract(args) => files::extract(c, args).await,
-        }
-    }
-}
 
 /// `backup`.
 #[derive(Debug, clap::Subcommand)]

@@ -6,7 +6,7 @@ mod init;
 mod scan;
 mod trust;
 mod upgrade;
-mod validate;
+pub(crate) mod validate;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -21,24 +21,6 @@ use user_text::quantity::QuantityError;
 use crate::Context;
 use crate::client::{CliError, Connection, exit};
 use crate::output::{self, Format};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Command),
-    /// Check all nodes and volumes, and migrate a temporary test VM around the cluster.
-    Validate(validate::Args),
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => run(c, command).await,
-            AllCommands::Validate(args) => validate::run(c, args).await,
-        }
-    }
-}
 
 /// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]

@@ -12,7 +12,7 @@ use proto::admin::admin_client::AdminClient;
 use proto::admin::{NodeListRequest, NodeView};
 use proto::token::AccessToken;
 
-pub(crate) use self::lun::AllCommands;
+use self::lun::LunArgs;
 use crate::Context;
 use crate::client::CliError;
 use crate::contexts::{self, Contexts, Entry};
@@ -259,13 +259,12 @@ fn adopt_names(cluster: &mut LocalCluster, nodes: &[NodeView]) {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    run_with(c, command, None).await
+    run_with(c, (command, LunArgs::default())).await
 }
 
-async fn run_with(
+pub(crate) async fn run_with(
     c: &Context,
-    command: Command,
-    lun_mib: Option<u64>,
+    (command, LunArgs { lun_mib }): (Command, LunArgs),
 ) -> Result<ExitCode, CliError> {
     match command {
         Command::Up {

@@ -11,6 +11,10 @@ use crate::span;
 
 /// `events`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  clusterctl events -f
+  clusterctl events --since 1h --severity warn
+  clusterctl events --object vm/web")]
 pub struct Args {
     /// Keep running and print new events as they occur.
     #[arg(long, short = 'f')]

@@ -16,6 +16,10 @@ const RANGE_S_MAX: u64 = 31 * 86_400;
 
 /// Arguments of `history`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  clusterctl history vm/web
+  clusterctl history node/n1 --range 1d
+  clusterctl history volume/vol-a --range 31d -o json")]
 pub(crate) struct Args {
     /// The object: vm/NAME, node/NAME or volume/NAME. A bare name is a VM.
     object: String,

@@ -1,6 +1,6 @@
 //! `clusterctl image`: manages disk, ISO and firmware images.
 
-mod create;
+pub(crate) mod create;
 mod import;
 
 use std::path::PathBuf;
@@ -15,29 +15,6 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::upload::{self, Checksum, ImageFormat};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Command),
-    /// Make an image from a disk of a running or stopped VM, or from one of its snapshots.
-    Create(create::FromVmArgs),
-    /// Have the cluster download a raw, qcow2 or ISO image from a URL. Administrators only.
-    ///
-    /// For other formats and compressed files, use `image import`, which downloads and converts on this host.
-    Download(create::DownloadArgs),
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => run(c, command).await,
-            AllCommands::Create(args) => create::from_vm(c, args).await,
-            AllCommands::Download(args) => create::download(c, args).await,
-        }
-    }
-}
 
 /// Subcommands of `image`.
 #[derive(Debug, Subcommand)]

@@ -7,7 +7,7 @@ mod drain_text;
 mod join_tokens;
 mod labels;
 mod maintain;
-mod rename;
+pub(crate) mod rename;
 
 use std::process::ExitCode;
 
@@ -25,24 +25,6 @@ pub(super) use drain::print_plan;
 pub use drain::{DrainArgs, UncordonArgs, drain, uncordon, watch_drain};
 pub use drain_text::plan_text;
 pub(super) use labels::{label, labels_text};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Command),
-    /// Rename a node. Its VMs keep running, and rules, volumes and networks follow it.
-    Rename(rename::Args),
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => run(c, command).await,
-            AllCommands::Rename(args) => rename::run(c, args).await,
-        }
-    }
-}
 
 /// Subcommands of `node`.
 #[derive(Debug, Subcommand)]

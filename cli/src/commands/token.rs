@@ -12,28 +12,6 @@ use crate::client::CliError;
 use crate::output::{self, Format};
 use crate::span;
 
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Command),
-    /// List the sessions of people who have signed in. `token revoke` ends one.
-    Sessions,
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => run(c, command).await,
-            AllCommands::Sessions => {
-                let mut sessions = list(c).await?;
-                sessions.retain(|token| token.session && !token.expired);
-                c.print(&sessions, table(&sessions))
-            }
-        }
-    }
-}
-
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -148,6 +126,13 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lists the sessions of people who have signed in.
+pub(crate) async fn sessions(c: &Context) -> Result<ExitCode, CliError> {
+    let mut sessions = list(c).await?;
+    sessions.retain(|token| token.session && !token.expired);
+    c.print(&sessions, table(&sessions))
 }
 
 async fn list(c: &Context) -> Result<Vec<TokenView>, CliError> {

@@ -24,12 +24,12 @@ mod delete;
 mod device_options;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
-mod disks;
-mod each;
+pub(crate) mod disks;
+pub(crate) mod each;
 mod export;
-mod forget;
+pub(crate) mod forget;
 mod hotplug;
-mod image_disks;
+pub(crate) mod image_disks;
 pub(crate) mod import;
 mod migrate;
 mod notes;
@@ -44,7 +44,7 @@ mod set;
 mod show;
 mod sizes;
 pub(crate) mod snapshot;
-mod ssh;
+pub(crate) mod ssh;
 pub(crate) mod stop;
 
 use std::process::ExitCode;
@@ -61,58 +61,6 @@ use crate::output::{self, Format};
 pub use migrate::{MigrateArgs, MoveStorageArgs, migrate};
 pub use query::{find, wait_for};
 pub use sizes::{parse_bytes, parse_mib};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-#[allow(clippy::large_enum_variant, reason = "a process parses one command")]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(delete::WithPurge),
-    /// Run a `vm` command for several VMs, selected by name, tag or node.
-    ///
-    /// A VM must match every kind of selector that is given. A failure does not stop the others, and the exit code is
-    /// then 5. With `-o json`, each VM's result is a document of its own.
-    Each(each::EachArgs),
-    /// Wait for a guest's SSH server, and log in with `ssh`.
-    ///
-    /// The address is the forwarded port of the network `nat` in a cluster from `dev up`, or else the first one that the
-    /// guest agent reports.
-    Ssh(ssh::SshArgs),
-    /// Remove a VM that another cluster has too, without deleting any file.
-    Forget {
-        /// The VM's name.
-        name: String,
-    },
-    /// Create or grow the disk files of a stopped VM, and wait until they are ready.
-    ///
-    /// Commands that add or resize a disk do this themselves. Use it after one of them has failed or timed out, or
-    /// for disks that were requested before an upgrade or a recovery.
-    Prepare {
-        /// The VM's name.
-        name: String,
-    },
-    /// Make a VM's disks independent of the images that they were created from.
-    ///
-    /// This copies the blocks that the disks still share, and works while the VM runs. Afterwards the images can be
-    /// deleted. Start a stopped VM first if you can: otherwise its whole disks are copied, which takes much longer.
-    Unlink {
-        /// The VM's name.
-        name: String,
-    },
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(command) => command.run(c).await,
-            AllCommands::Each(args) => each::run(c, args).await,
-            AllCommands::Ssh(args) => ssh::run(c, args).await,
-            AllCommands::Forget { name } => forget::run(c, name).await,
-            AllCommands::Prepare { name } => disks::prepare(c, name).await,
-            AllCommands::Unlink { name } => image_disks::unlink(c, name).await,
-        }
-    }
-}
 
 /// Subcommands of `vm`.
 #[derive(Debug, Subcommand)]
@@ -367,5 +315,15 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Export(args) => export::run(c, args).await,
         Command::Migrate(args) => migrate(c, args).await,
         Command::MoveStorage(args) => migrate::move_storage(c, args).await,
+    }
+}
+
+pub(crate) async fn delete_with(
+    c: &Context,
+    (command, args): (Command, delete::PurgeArgs),
+) -> Result<ExitCode, CliError> {
+    match command {
+        Command::Delete { name, keep_disks } => delete::run(c, &name, keep_disks, args.purge).await,
+        command => run(c, command).await,
     }
 }

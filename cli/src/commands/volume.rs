@@ -1,13 +1,13 @@
 //! `clusterctl volume`: manages storage volumes and their files.
 
 pub(super) mod credentials;
-mod set;
-pub(super) mod trash;
+pub(crate) mod set;
+pub(crate) mod trash;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
+use clap::Subcommand;
 use proto::admin::{
     FileState, TrashedFile, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest,
     VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
@@ -18,65 +18,6 @@ use self::credentials::CredentialArgs;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
-
-// `Command` is public, so a new variant there would break programs that match on it.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AllCommands {
-    #[command(flatten)]
-    Released(Released),
-    /// Change a volume's credentials, or its address after its server was renumbered or replaced.
-    Set(set::Args),
-    /// List, restore or permanently delete the disks in the trash.
-    #[command(subcommand)]
-    Trash(trash::Command),
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self {
-            AllCommands::Released(Released(command, credentials)) => {
-                run_with(c, command, &credentials).await
-            }
-            AllCommands::Set(args) => set::run(c, args).await,
-            AllCommands::Trash(command) => trash::run(c, command).await,
-        }
-    }
-}
-
-/// A [`Command`], with the options that `add` has in addition to its public fields.
-#[derive(Debug)]
-pub(crate) struct Released(Command, CredentialArgs);
-
-impl FromArgMatches for Released {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Released, clap::Error> {
-        let credentials = matches
-            .subcommand_matches("add")
-            .map(CredentialArgs::from_arg_matches);
-        let credentials = credentials.transpose()?.unwrap_or_default();
-        Ok(Released(Command::from_arg_matches(matches)?, credentials))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Released::from_arg_matches(matches).map(|new| *self = new)
-    }
-}
-
-impl Subcommand for Released {
-    fn augment_subcommands(volume: clap::Command) -> clap::Command {
-        Command::augment_subcommands(volume).mut_subcommands(|command| match command.get_name() {
-            "add" => CredentialArgs::augment_args(command),
-            _ => command,
-        })
-    }
-
-    fn augment_subcommands_for_update(volume: clap::Command) -> clap::Command {
-        Released::augment_subcommands(volume)
-    }
-
-    fn has_subcommand(name: &str) -> bool {
-        Command::has_subcommand(name)
-    }
-}
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
@@ -252,13 +193,12 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    run_with(c, command, &CredentialArgs::default()).await
+    run_with(c, (command, CredentialArgs::default())).await
 }
 
-async fn run_with(
+pub(crate) async fn run_with(
     c: &Context,
-    command: Command,
-    credentials: &CredentialArgs,
+    (command, credentials): (Command, CredentialArgs),
 ) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {

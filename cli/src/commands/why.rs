@@ -11,6 +11,10 @@ use crate::output::{self, Format};
 
 /// `why`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  clusterctl why vm/web
+  clusterctl why vm/web --not-on n3
+  clusterctl why node/n2")]
 pub struct Args {
     /// The object to explain: vm/NAME, node/NAME, volume/NAME or migration/ID. A plain name is
     /// looked up as a VM first, then as a node or migration.

@@ -22,7 +22,7 @@ pub(crate) struct Args {
     place: LocationArgs,
 }
 
-pub(super) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let backup = backup_name(&args.backup);
     if let Some(directory) = &args.place.dir {
         return delete_in(c, directory, backup).await;

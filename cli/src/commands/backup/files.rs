@@ -88,7 +88,7 @@ async fn open(
     }
 }
 
-pub(super) async fn list(c: &Context, args: ListArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn list(c: &Context, args: ListArgs) -> Result<ExitCode, CliError> {
     let backup = backup_name(&args.backup);
     let (mut connection, session) = open(c, backup, &args.source).await?;
     if args.path.is_none() && args.source.file_system.is_none() {
@@ -144,7 +144,7 @@ fn row(entry: BackupFileEntry) -> Vec<String> {
     vec![entry.kind, size, modified, entry.name]
 }
 
-pub(super) async fn extract(c: &Context, args: ExtractArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn extract(c: &Context, args: ExtractArgs) -> Result<ExitCode, CliError> {
     let (backup, to_stdout) = (backup_name(&args.backup), args.to == Path::new("-"));
     let is_directory = args.to.is_dir();
     if !to_stdout && !is_directory {

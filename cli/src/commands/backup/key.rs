@@ -60,7 +60,7 @@ Examples:
     },
 }
 
-pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create { file } => create(c, &file),
         Command::Add { file, volume } => add(c, &file, volume).await,

@@ -1,64 +1,18 @@
 //! `dev up --lun`: adds a sparse file as a shared LUN.
 
-use std::process::ExitCode;
-
-use clap::{Arg, ArgMatches, FromArgMatches, Subcommand};
 use proto::admin::VolumeAddRequest;
 
-use super::Command;
 use crate::Context;
 use crate::client::CliError;
 use crate::local::LocalCluster;
 
 const VOLUME: &str = "san";
 
-/// The subcommands of `dev`. [`Command`] is public, so a new field there would break programs that construct it.
-#[derive(Debug)]
-pub(crate) struct AllCommands {
-    command: Command,
-    lun_mib: Option<u64>,
-}
-
-impl AllCommands {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        super::run_with(c, self.command, self.lun_mib).await
-    }
-}
-
-impl FromArgMatches for AllCommands {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<AllCommands, clap::Error> {
-        let up = matches.subcommand_matches("up");
-        Ok(AllCommands {
-            command: Command::from_arg_matches(matches)?,
-            lun_mib: up.and_then(|up| up.get_one("lun").copied()),
-        })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        AllCommands::from_arg_matches(matches).map(|new| *self = new)
-    }
-}
-
-impl Subcommand for AllCommands {
-    fn augment_subcommands(dev: clap::Command) -> clap::Command {
-        let lun = Arg::new("lun")
-            .long("lun")
-            .value_name("SIZE")
-            .value_parser(parse_size)
-            .help("Also add the volume `san`: a sparse file of this size, used as a shared LUN. A file has no fence");
-        Command::augment_subcommands(dev).mut_subcommands(|command| match command.get_name() {
-            "up" => command.arg(lun.clone()),
-            _ => command,
-        })
-    }
-
-    fn augment_subcommands_for_update(dev: clap::Command) -> clap::Command {
-        AllCommands::augment_subcommands(dev)
-    }
-
-    fn has_subcommand(name: &str) -> bool {
-        Command::has_subcommand(name)
-    }
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct LunArgs {
+    /// Also add the volume `san`: a sparse file of this size, used as a shared LUN. A file has no fence.
+    #[arg(long = "lun", value_name = "SIZE", value_parser = parse_size)]
+    pub(super) lun_mib: Option<u64>,
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {

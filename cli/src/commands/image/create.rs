@@ -54,7 +54,7 @@ pub(crate) struct DownloadArgs {
     checksum: Option<String>,
 }
 
-pub(super) async fn from_vm(c: &Context, args: FromVmArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn from_vm(c: &Context, args: FromVmArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let request = ImageCreateRequest {
         change: c.change(),
@@ -68,7 +68,7 @@ pub(super) async fn from_vm(c: &Context, args: FromVmArgs) -> Result<ExitCode, C
     await_image(c, &mut connection, started.into_inner(), &args.name).await
 }
 
-pub(super) async fn download(c: &Context, args: DownloadArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn download(c: &Context, args: DownloadArgs) -> Result<ExitCode, CliError> {
     let source = Source::of(Path::new(args.url.trim()))?;
     if let Source::File(_) = source {
         return Err(CliError::local(

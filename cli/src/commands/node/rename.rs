@@ -23,7 +23,7 @@ pub(crate) struct Args {
     free_old_names: bool,
 }
 
-pub(super) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let request = NodeRenameRequest {
         change: c.change(),
         node: args.name.clone(),

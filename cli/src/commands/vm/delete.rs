@@ -2,67 +2,19 @@
 
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
 use proto::admin::{VmDeleteRequest, VmState};
 
-use super::{Command, changes, find, stop};
+use super::{changes, find, stop};
 use crate::Context;
 use crate::client::CliError;
 use crate::commands::volume::trash;
 use crate::output::{self, Format};
 
-/// The released subcommands of `vm`, with `delete --purge`. A new field in the public [`Command::Delete`] would break
-/// programs that construct it.
-#[derive(Debug)]
-pub(crate) struct WithPurge {
-    command: Command,
-    purge: bool,
-}
-
-impl WithPurge {
-    pub(crate) async fn run(self, c: &Context) -> Result<ExitCode, CliError> {
-        match self.command {
-            Command::Delete { name, keep_disks } => run(c, &name, keep_disks, self.purge).await,
-            command => super::run(c, command).await,
-        }
-    }
-}
-
-impl FromArgMatches for WithPurge {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<WithPurge, clap::Error> {
-        let delete = matches.subcommand_matches("delete");
-        Ok(WithPurge {
-            command: Command::from_arg_matches(matches)?,
-            purge: delete.is_some_and(|delete| delete.get_flag("purge")),
-        })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = WithPurge::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-impl Subcommand for WithPurge {
-    fn augment_subcommands(parent: clap::Command) -> clap::Command {
-        let purge = Arg::new("purge")
-            .long("purge")
-            .action(ArgAction::SetTrue)
-            .conflicts_with("keep_disks")
-            .help("Delete the disks permanently, without using the trash");
-        Command::augment_subcommands(parent).mut_subcommands(|command| match command.get_name() {
-            "delete" => command.arg(purge.clone()),
-            _ => command,
-        })
-    }
-
-    fn augment_subcommands_for_update(parent: clap::Command) -> clap::Command {
-        WithPurge::augment_subcommands(parent)
-    }
-
-    fn has_subcommand(name: &str) -> bool {
-        Command::has_subcommand(name)
-    }
+#[derive(Debug, clap::Args)]
+pub(crate) struct PurgeArgs {
+    /// Delete the disks permanently, without using the trash.
+    #[arg(long, conflicts_with = "keep_disks")]
+    pub(super) purge: bool,
 }
 
 pub(super) async fn run(

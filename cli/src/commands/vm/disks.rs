@@ -75,7 +75,7 @@ pub(super) async fn await_growth(
     Ok(vm)
 }
 
-pub(super) async fn prepare(c: &Context, name: String) -> Result<ExitCode, CliError> {
+pub(crate) async fn prepare(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let request = VmPrepareRequest {
         change: c.change(),

@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
-use clap::{ArgGroup, Parser};
+use clap::ArgGroup;
 use futures::StreamExt;
 use proto::admin::VmView;
 use user_text::escape;
 
-use super::{AllCommands, list};
+use super::query::list;
 use crate::Context;
+use crate::action::Action;
 use crate::client::{CliError, exit};
 use crate::output::{self, Format};
 
@@ -57,15 +58,11 @@ pub(crate) struct EachArgs {
     words: Vec<String>,
 }
 
-#[derive(Debug, Parser)]
-#[command(name = "clusterctl vm", no_binary_name = true)]
-struct Line {
-    #[command(subcommand)]
-    command: AllCommands,
-}
+/// Parses a command line with the command tree, which contains this command.
+type Parser = fn(&[&str]) -> Result<Action, clap::Error>;
 
-pub(super) async fn run(c: &Context, args: EachArgs) -> Result<ExitCode, CliError> {
-    if let Err(error) = parse(&args.words, "NAME") {
+pub(crate) async fn run(c: &Context, args: EachArgs, parser: Parser) -> Result<ExitCode, CliError> {
+    if let Err(error) = parse(parser, &args.words, "NAME") {
         eprintln!("{}", error.render().to_string().trim_end());
         eprintln!("Leave out the VM's name, and put global options such as --yes before `--`.");
         return Ok(ExitCode::from(exit::MISUSED));
@@ -77,7 +74,7 @@ pub(super) async fn run(c: &Context, args: EachArgs) -> Result<ExitCode, CliErro
     if !output::confirm(c.yes || line == "show", &question)? {
         return Ok(ExitCode::FAILURE);
     }
-    let runs = futures::stream::iter(&names).map(|name| run_for(c, &args.words, name));
+    let runs = futures::stream::iter(&names).map(|name| run_for(c, parser, &args.words, name));
     let mut runs = runs.buffer_unordered(args.parallel.into());
     let mut failed = Vec::new();
     while let Some((name, outcome)) = runs.next().await {
@@ -103,6 +100,7 @@ pub(super) async fn run(c: &Context, args: EachArgs) -> Result<ExitCode, CliErro
 
 async fn run_for<'n>(
     c: &Context,
+    parser: Parser,
     words: &[String],
     name: &'n str,
 ) -> (&'n str, Result<ExitCode, CliError>) {
@@ -118,8 +116,8 @@ async fn run_for<'n>(
     if c.output == Format::Table {
         eprintln!("{name}:");
     }
-    let outcome = match parse(words, name) {
-        Ok(command) => Box::pin(command.run(&c)).await,
+    let outcome = match parse(parser, words, name) {
+        Ok(action) => action.run(&c).await,
         Err(error) => Err(CliError::local(error)),
     };
     (name, outcome)
@@ -137,7 +135,7 @@ fn report(c: &Context, name: &str, error: &CliError) {
 }
 
 /// Parses the command with the VM's name as its first operand.
-fn parse(words: &[String], name: &str) -> Result<AllCommands, clap::Error> {
+fn parse(parser: Parser, words: &[String], name: &str) -> Result<Action, clap::Error> {
     let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
     let position = match words.first() {
         Some(&"snapshot") => words.len().min(2),
@@ -149,7 +147,8 @@ fn parse(words: &[String], name: &str) -> Result<AllCommands, clap::Error> {
         }
     };
     words.insert(position, name);
-    Line::try_parse_from(words).map(|line| line.command)
+    words.insert(0, "vm");
+    parser(&words)
 }
 
 /// Returns the VMs that match every kind of selector that is given.

@@ -7,7 +7,7 @@ use proto::admin::VmForgetRequest;
 use crate::client::CliError;
 use crate::{Context, output};
 
-pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let question = format!("Remove {name} from this cluster? Its files stay on their volumes.");
     if !output::confirm(c.yes, &question)? {

@@ -21,7 +21,7 @@ pub(super) fn link(spec: &mut VmSpec) -> Result<(), CliError> {
 }
 
 /// Makes a VM's disks independent, and waits for that.
-pub(super) async fn unlink(c: &Context, vm: String) -> Result<ExitCode, CliError> {
+pub(crate) async fn unlink(c: &Context, vm: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let request = VmUnlinkRequest {
         change: c.change(),

@@ -35,7 +35,7 @@ pub(crate) struct SshArgs {
     arguments: Vec<String>,
 }
 
-pub(super) async fn run(c: &Context, args: SshArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, args: SshArgs) -> Result<ExitCode, CliError> {
     let (mut connection, name) = (c.connect().await?, &args.name);
     let timeout = if c.timeout_given {
         c.timeout

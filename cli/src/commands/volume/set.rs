@@ -33,7 +33,7 @@ pub(crate) struct Args {
     credentials: CredentialArgs,
 }
 
-pub(super) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let tls_ca = args.tls_ca.as_deref().map(read_authority).transpose()?;
     let request = VolumeSetRequest {
         change: c.change(),

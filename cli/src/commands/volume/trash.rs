@@ -55,7 +55,7 @@ pub(crate) struct RestoreArgs {
     new_name: Option<String>,
 }
 
-pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let connection = &mut c.connect().await?;
     match command {
         Command::List { volume } => {

@@ -1,0 +1,252 @@
+//! The command tree: one table that gives each command its path, handler and description.
+//!
+//! The enums of subcommands, such as [`vm::Command`], are released API and cannot grow. A new subcommand or option is
+//! therefore a row here, which takes precedence over the row of its parent.
+
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
+
+use crate::action::{Action, Handler};
+use crate::commands::{
+    audit, backup, balance, capacity, cluster, context, cpu, dev, events, ha, history, image,
+    lease, login, mail, migration, network, node, operation, plan, quota, remote, rule, sign_in,
+    token, ui, user, vm, volume, why,
+};
+use crate::demo;
+use crate::invocation::Context;
+
+/// Lists every parent before its subcommands. Only `--help` shows the paragraphs of a description after the first.
+#[rustfmt::skip]
+fn rows() -> Vec<Row> {
+    vec![
+        group("cluster", cluster::run, "Create, configure, upgrade and recover the cluster"),
+        command("cluster validate", cluster::validate::run,
+            "Check all nodes and volumes, and migrate a temporary test VM around the cluster"),
+
+        group("node", node::run, "Add, drain, patch and remove nodes"),
+        command("node rename", node::rename::run,
+            "Rename a node. Its VMs keep running, and rules, volumes and networks follow it"),
+
+        group("vm", vm::run, "Create, run, change, migrate, back up and restore VMs"),
+        options("vm delete", vm::delete_with),
+        command("vm each", async |c: &Context, args| vm::each::run(c, args, parse).await,
+            "Run a `vm` command for several VMs, selected by name, tag or node\n\n\
+            A VM must match every kind of selector that is given. A failure does not stop the others, and the exit \
+            code is then 5. With `-o json`, each VM's result is a document of its own."),
+        command("vm ssh", vm::ssh::run,
+            "Wait for a guest's SSH server, and log in with `ssh`\n\n\
+            The address is the forwarded port of the network `nat` in a cluster from `dev up`, or else the first one \
+            that the guest agent reports."),
+        command("vm forget", async |c: &Context, VmName { name }| vm::forget::run(c, name).await,
+            "Remove a VM that another cluster has too, without deleting any file"),
+        command("vm prepare", async |c: &Context, VmName { name }| vm::disks::prepare(c, name).await,
+            "Create or grow the disk files of a stopped VM, and wait until they are ready\n\n\
+            Commands that add or resize a disk do this themselves. Use it after one of them has failed or timed out, \
+            or for disks that were requested before an upgrade or a recovery."),
+        command("vm unlink", async |c: &Context, VmName { name }| vm::image_disks::unlink(c, name).await,
+            "Make a VM's disks independent of the images that they were created from\n\n\
+            This copies the blocks that the disks still share, and works while the VM runs. Afterwards the images can \
+            be deleted. Start a stopped VM first if you can: otherwise its whole disks are copied, which takes much \
+            longer."),
+
+        group("volume", volume::run, "Manage storage volumes, their disk files and the trash"),
+        options("volume add", volume::run_with),
+        command("volume set", volume::set::run,
+            "Change a volume's credentials, or its address after its server was renumbered or replaced"),
+        group("volume trash", volume::trash::run, "List, restore or permanently delete the disks in the trash"),
+
+        group("network", network::run, "Manage VM networks"),
+
+        group("image", image::run, "Manage disk, ISO and firmware images"),
+        command("image create", image::create::from_vm,
+            "Make an image from a disk of a running or stopped VM, or from one of its snapshots"),
+        command("image download", image::create::download,
+            "Have the cluster download a raw, qcow2 or ISO image from a URL. Administrators only\n\n\
+            For other formats and compressed files, use `image import`, which downloads and converts on this host."),
+
+        group("backup", backup::run, "Manage and schedule backups; see also `vm backup`, `vm restore`"),
+        command("backup delete", backup::delete::run,
+            "Delete one backup, even a damaged one. All other backups stay restorable"),
+        group("backup key", backup::key::run, "Manage the keys that encrypt backups"),
+        command("backup files", backup::files::list, "List the file systems in a backup, or a directory in one"),
+        command("backup extract", backup::files::extract, "Save one file from a backup"),
+
+        group("operation", operation::run, "Track and cancel clones, backups, migrations and drains"),
+        group("lease", lease::run, "Show which node may write to each disk, and its fencing token"),
+        group("migration", migration::run, "Monitor and control live migrations"),
+        group("remote", remote::run, "Pair with other clusters and hosts, to move VMs between them"),
+        group("rule", rule::run, "Manage VM placement rules"),
+        group("balance", balance::run, "Balance VMs across nodes"),
+        group("ha", ha::run, "Inspect, simulate and suspend high availability (HA)"),
+        command("capacity", capacity::run, "Show how many more VMs of a size fit in the cluster"),
+        command("cpu", cpu::run, "Show the CPU that VMs get, and preview adding or removing hosts"),
+        command("plan", plan::run, "Run the scheduler offline, on an exported cluster"),
+
+        command("login", login::run,
+            "Sign in with a password, and save the session in a context\n\n\
+            Without -C, an address gets a context that is named after its cluster, unless an earlier sign-in has \
+            created one."),
+        command("logout", async |c: &Context, ()| login::logout(c).await, "End the context's session"),
+        group("user", user::run, "Manage local users"),
+        group("sign-in", sign_in::run, "Configure sign-in with LDAP, Active Directory or OpenID Connect"),
+        group("token", token::run, "Manage access tokens"),
+        command("token sessions", async |c: &Context, ()| token::sessions(c).await,
+            "List the sessions of people who have signed in. `token revoke` ends one"),
+        group("quota", quota::run, "Limit the resources of each team's VMs"),
+        group("context", context::run, "Manage saved cluster connections"),
+
+        command("audit", audit::run, "Show the audit log of changes, accesses and refusals"),
+        command("history", history::run, "Show up to a month of a VM's, node's or volume's resource usage"),
+        group("mail", mail::run, "Configure alerts by mail"),
+        command("events", events::run, "Show cluster events"),
+        command("why", why::run, "Explain the state and placement of a VM, node or migration"),
+        command("ui", async |c: &Context, ()| ui::run(c).await, "Print a one-time link that signs you in to the web console"),
+
+        command("status", async |c: &Context, ()| cluster::status(c).await,
+            "Show the cluster's status (same as `cluster status`)"),
+        command("drain", node::drain, "Move all VMs off one or more nodes (same as `node drain`)"),
+        command("uncordon", node::uncordon, "Allow a node to run VMs again (same as `node uncordon`)"),
+        command("migrate", vm::migrate, "Live-migrate a VM to another node (same as `vm migrate`)"),
+
+        group("dev", dev::run, "Run a test cluster on this host"),
+        options("dev up", dev::run_with),
+        command("demo", demo::run, "Demonstrate a migration, a drain and a failover on this host"),
+    ]
+}
+
+#[derive(Args)]
+struct VmName {
+    /// The VM's name.
+    name: String,
+}
+
+/// Receives the matches of a command's parent, and those of the command.
+type Parser = Box<dyn Fn(&ArgMatches, &ArgMatches) -> Result<Action, clap::Error>>;
+
+struct Row {
+    /// One or two words.
+    path: &'static str,
+    description: Option<&'static str>,
+    define: fn(Command) -> Command,
+    parse: Parser,
+}
+
+/// A command with arguments.
+fn command<A>(path: &'static str, run: impl Handler<A>, description: &'static str) -> Row
+where
+    A: Args + Send + Sync + 'static,
+{
+    Row {
+        path,
+        description: Some(description),
+        define: A::augment_args,
+        parse: Box::new(move |_, own| Ok(Action::new(path, run, A::from_arg_matches(own)?))),
+    }
+}
+
+/// A command with subcommands.
+fn group<S>(path: &'static str, run: impl Handler<S>, description: &'static str) -> Row
+where
+    S: Subcommand + Send + Sync + 'static,
+{
+    Row {
+        path,
+        description: Some(description),
+        define: |group| {
+            S::augment_subcommands(group)
+                .subcommand_required(true)
+                .arg_required_else_help(true)
+        },
+        parse: Box::new(move |_, own| Ok(Action::new(path, run, S::from_arg_matches(own)?))),
+    }
+}
+
+/// Further options `A` for a variant of the released enum `S`.
+fn options<S, A>(path: &'static str, run: impl Handler<(S, A)>) -> Row
+where
+    S: Subcommand + Send + Sync + 'static,
+    A: Args + Send + Sync + 'static,
+{
+    Row {
+        path,
+        description: None,
+        define: A::augment_args,
+        parse: Box::new(move |parent, own| {
+            let args = (S::from_arg_matches(parent)?, A::from_arg_matches(own)?);
+            Ok(Action::new(path, run, args))
+        }),
+    }
+}
+
+impl Row {
+    /// Defines the command at `path` below `parent`, or extends the one that is there.
+    fn add_to(&self, parent: Command, path: &'static str) -> Command {
+        let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
+        let parent = match parent.find_subcommand(name) {
+            Some(_) => parent,
+            None => parent.subcommand(Command::new(name)),
+        };
+        parent.mut_subcommands(|command| {
+            if command.get_name() != name {
+                command
+            } else if rest.is_empty() {
+                self.describe((self.define)(command))
+            } else {
+                self.add_to(command, rest)
+            }
+        })
+    }
+
+    fn describe(&self, command: Command) -> Command {
+        let Some(text) = self.description else {
+            return command;
+        };
+        match text.split_once("\n\n") {
+            Some((summary, details)) => command
+                .about(summary)
+                .long_about(format!("{summary}.\n\n{details}")),
+            None => command.about(text).long_about(None),
+        }
+    }
+}
+
+/// Parses a command line that has neither the program's name nor global options.
+fn parse(words: &[&str]) -> Result<Action, clap::Error> {
+    let root = Command::new("clusterctl").bin_name("clusterctl");
+    let root = Action::augment_subcommands(root.no_binary_name(true));
+    Action::from_arg_matches(&root.try_get_matches_from(words)?)
+}
+
+impl Subcommand for Action {
+    fn augment_subcommands(root: Command) -> Command {
+        let add = |root, row: Row| row.add_to(root, row.path);
+        rows().into_iter().fold(root, add)
+    }
+
+    fn augment_subcommands_for_update(root: Command) -> Command {
+        Action::augment_subcommands(root)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        rows().iter().any(|row| row.path == name)
+    }
+}
+
+impl FromArgMatches for Action {
+    fn from_arg_matches(root: &ArgMatches) -> Result<Action, clap::Error> {
+        // In reverse order, a subcommand's row comes before its parent's.
+        let parsed = rows().into_iter().rev().find_map(|row| {
+            let mut names = row.path.split(' ');
+            let (parent, own) = names.try_fold((root, root), |(_, parent), name| {
+                let (given, own) = parent.subcommand()?;
+                (given == name).then_some((parent, own))
+            })?;
+            Some((row.parse)(parent, own))
+        });
+        parsed.unwrap_or_else(|| Err(clap::Error::new(ErrorKind::MissingSubcommand)))
+    }
+
+    fn update_from_arg_matches(&mut self, root: &ArgMatches) -> Result<(), clap::Error> {
+        Action::from_arg_matches(root).map(|new| *self = new)
+    }
+}
