@@ -56,7 +56,7 @@ pub struct Args {
     #[arg(long)]
     keep: bool,
     /// The directory for the demo cluster.
-    #[arg(long)]
+    #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
     /// Run the demo with a VM that boots from a copy of this qcow2 or raw disk image, such as a
     /// cloud image. Requires QEMU.

@@ -3,6 +3,10 @@
 //! The enums of subcommands, such as [`vm::Command`], are released API and cannot grow. A new subcommand or option is
 //! therefore a row here, which takes precedence over the row of its parent.
 
+mod grammar;
+#[cfg(test)]
+mod tests;
+
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
@@ -88,7 +92,7 @@ fn rows() -> Vec<Row> {
             created one."),
         command("logout", async |c: &Context, ()| login::logout(c).await, "End the context's session"),
         group("user", user::run, "Manage local users"),
-        group("sign-in", sign_in::run, "Configure sign-in with LDAP, Active Directory or OpenID Connect"),
+        group("auth", sign_in::run, "Configure sign-in with LDAP, Active Directory or OpenID Connect"),
         group("token", token::run, "Manage access tokens"),
         command("token sessions", async |c: &Context, ()| token::sessions(c).await,
             "List the sessions of people who have signed in. `token revoke` ends one"),
@@ -220,7 +224,7 @@ fn parse(words: &[&str]) -> Result<Action, clap::Error> {
 impl Subcommand for Action {
     fn augment_subcommands(root: Command) -> Command {
         let add = |root, row: Row| row.add_to(root, row.path);
-        rows().into_iter().fold(root, add)
+        grammar::apply(rows().into_iter().fold(root, add), "")
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {

@@ -76,7 +76,7 @@ Example:
 #[group(required = true, multiple = false)]
 pub struct LocationArgs {
     /// The volume that holds the backups. To read another cluster's, give its URL.
-    #[arg(long, value_name = "VOLUME")]
+    #[arg(long, alias = "from-volume", value_name = "VOLUME")]
     volume: Option<String>,
     /// The directory on this host that holds the backups.
     #[arg(long, value_name = "DIRECTORY")]

@@ -40,13 +40,13 @@ pub enum Command {
         #[arg(long)]
         fast: bool,
         /// The cluster's directory. Clusters in different directories run side by side.
-        #[arg(long, default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
         folder: PathBuf,
     },
     /// Stop and delete the local cluster and all its VMs.
     Down {
         /// The cluster's directory.
-        #[arg(long, default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
         folder: PathBuf,
     },
     /// Simulate a power failure: send SIGKILL to a node's clusterd, storage broker and VMM
@@ -58,7 +58,7 @@ pub enum Command {
         #[arg(long)]
         clusterd: bool,
         /// The cluster's directory.
-        #[arg(long, default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
         folder: PathBuf,
     },
     /// Restart a killed node.
@@ -66,7 +66,7 @@ pub enum Command {
         /// The node's name, such as n1.
         node: String,
         /// The cluster's directory.
-        #[arg(long, default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
         folder: PathBuf,
     },
 }
@@ -114,7 +114,7 @@ fn folder_option(plan: &Plan) -> String {
         return String::new();
     }
     format!(
-        " --folder '{}'",
+        " --dir '{}'",
         plan.folder.display().to_string().replace('\'', r"'\''")
     )
 }

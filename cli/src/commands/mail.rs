@@ -25,7 +25,6 @@ Examples:
     /// Send a test mail to the recipients.
     Test,
     /// Remove the settings, and stop sending alerts by mail.
-    #[command(alias = "rm")]
     Remove,
 }
 

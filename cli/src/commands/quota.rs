@@ -25,10 +25,8 @@ Examples:
         limits: Limits,
     },
     /// List quotas and their usage.
-    #[command(alias = "ls")]
     List,
     /// Remove a tag's quota.
-    #[command(alias = "rm")]
     Remove {
         /// The tag.
         tag: String,
@@ -45,7 +43,7 @@ pub(crate) struct Limits {
     /// The total memory of the VMs, such as 64GiB, or `unlimited`.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| limit(text, parse_mib))]
     max_memory: Option<Limit>,
-    /// The total size of their disks, snapshots, kept files and trash, such as 2TiB, or `unlimited`.
+    /// The total size of their disks, snapshots, retained files and trash, such as 2TiB, or `unlimited`.
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| limit(text, parse_bytes))]
     max_storage: Option<Limit>,
     /// The highest priority of a VM, from 0 to 1000, or `none`. With `none`, the tag's tokens may use up to 500.

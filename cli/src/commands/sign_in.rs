@@ -1,4 +1,4 @@
-//! `clusterctl sign-in`: configures the directory and the OpenID Connect provider.
+//! `clusterctl auth`: configures the directory and the OpenID Connect provider.
 
 mod directory;
 mod groups;
@@ -13,7 +13,7 @@ use proto::admin::{SignInSettings, SignInSettingsGetRequest};
 use crate::client::{CliError, Connection};
 use crate::{Context, ca_file, output};
 
-/// Subcommands of `sign-in`.
+/// Subcommands of `auth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show the directory and the OpenID Connect provider, without their secrets.

@@ -21,18 +21,16 @@ Examples:
   clusterctl user add bob --role operator --tag shop --password-file bob.txt")]
     Add(AddArgs),
     /// List local users.
-    #[command(alias = "ls")]
     List,
     /// Change or unlock a local user. A change of access or credentials ends the user's sessions.
     #[command(after_help = "\
 Examples:
   clusterctl user set bob --role viewer --clear-tags
   clusterctl user set bob --reset-password
-  clusterctl user set bob --disable
+  clusterctl user set bob --enabled=false
   clusterctl user set ann --unlock")]
     Set(SetArgs),
     /// Remove a local user, and end the user's sessions.
-    #[command(alias = "rm")]
     Remove {
         /// The user's name.
         name: String,
@@ -52,17 +50,18 @@ pub(crate) struct AddArgs {
     #[arg(long, value_delimiter = ',')]
     tag: Vec<String>,
     /// Make the user set up a second factor at the first sign-in.
-    #[arg(long)]
-    require_totp: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    require_totp: Option<bool>,
     #[command(flatten)]
     password: PasswordArgs,
 }
 
 /// Flags of `user set`.
 #[derive(Debug, clap::Args)]
+#[command(override_usage = "clusterctl user set <OPTIONS> <NAME>")]
 #[command(group(ArgGroup::new("changes").required(true).multiple(true).args([
     "role", "tag", "clear_tags", "reset_password", "password_file", "password_stdin", "disable", "enable",
-    "require_totp", "no_require_totp", "reset_totp", "unlock",
+    "enabled", "require_totp", "no_require_totp", "reset_totp", "unlock",
 ])))]
 pub(crate) struct SetArgs {
     /// The user's name.
@@ -82,17 +81,20 @@ pub(crate) struct SetArgs {
     reset_password: bool,
     #[command(flatten)]
     password: PasswordArgs,
-    /// Refuse the user's sign-ins.
-    #[arg(long)]
+    /// Allow the user to sign in. Use --enabled=false to refuse all sign-ins.
+    #[arg(long, conflicts_with_all = ["disable", "enable"], value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    enabled: Option<bool>,
+    /// The same as --enabled=false.
+    #[arg(long, hide = true)]
     disable: bool,
-    /// Allow a disabled user to sign in again.
-    #[arg(long, conflicts_with = "disable")]
+    /// The same as --enabled.
+    #[arg(long, hide = true, conflicts_with = "disable")]
     enable: bool,
-    /// Require a second factor.
-    #[arg(long)]
-    require_totp: bool,
-    /// Make the second factor optional. An existing one stays in use.
-    #[arg(long, conflicts_with = "require_totp")]
+    /// Require a second factor. With --require-totp=false, an existing one stays in use.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    require_totp: Option<bool>,
+    /// The same as --require-totp=false.
+    #[arg(long, hide = true, conflicts_with = "require_totp")]
     no_require_totp: bool,
     /// Remove the second factor and the recovery codes.
     #[arg(long)]
@@ -100,6 +102,17 @@ pub(crate) struct SetArgs {
     /// Clear the user's failed sign-ins, as every other change also does.
     #[arg(long)]
     unlock: bool,
+}
+
+impl SetArgs {
+    fn disabled(&self) -> Option<bool> {
+        let former = (self.disable || self.enable).then_some(self.disable);
+        self.enabled.map(|enabled| !enabled).or(former)
+    }
+
+    fn requires_totp(&self) -> Option<bool> {
+        self.require_totp.or(self.no_require_totp.then_some(false))
+    }
 }
 
 pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
@@ -147,7 +160,7 @@ async fn add(c: &Context, args: AddArgs) -> Result<ExitCode, CliError> {
         role: args.role.word().into(),
         tags: args.tag,
         password: args.password.read_new()?,
-        require_totp: args.require_totp,
+        require_totp: args.require_totp.unwrap_or(false),
     };
     let user = connection.accounts.user_add(request).await?.into_inner();
     let text = format!(
@@ -166,7 +179,7 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
         had_totp = users.iter().any(|user| is_named(user) && user.has_totp);
         password = Some(args.password.read_new()?);
     }
-    let switch = |on: bool, off: bool| (on || off).then_some(on);
+    let (disabled, require_totp) = (args.disabled(), args.requires_totp());
     let request = UserSetRequest {
         change: c.change(),
         name: args.name,
@@ -174,8 +187,8 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
         tags: args.tag,
         clear_tags: args.clear_tags,
         password,
-        disabled: switch(args.disable, args.enable),
-        require_totp: switch(args.require_totp, args.no_require_totp),
+        disabled,
+        require_totp,
         reset_totp: args.reset_totp,
     };
     let user = connection.accounts.user_set(request).await?.into_inner();
@@ -223,4 +236,31 @@ fn row(user: &UserView) -> Vec<String> {
         user.sessions.to_string(),
         second_factor(user),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn settings_and_former_switches_agree() {
+        for (option, disabled, requires_totp) in [
+            ("--unlock", None, None),
+            ("--enabled=false", Some(true), None),
+            ("--disable", Some(true), None),
+            ("--enabled", Some(false), None),
+            ("--enable", Some(false), None),
+            ("--require-totp", None, Some(true)),
+            ("--require-totp=false", None, Some(false)),
+            ("--no-require-totp", None, Some(false)),
+        ] {
+            let command = SetArgs::augment_args(clap::Command::new("set"));
+            let matches = command.try_get_matches_from(["set", option, "ann"]);
+            let args = SetArgs::from_arg_matches(&matches.expect(option)).expect(option);
+            assert_eq!(args.disabled(), disabled, "{option}");
+            assert_eq!(args.requires_totp(), requires_totp, "{option}");
+        }
+    }
 }

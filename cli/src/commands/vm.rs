@@ -78,7 +78,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   clusterctl vm show web -o yaml > web.yaml
-  clusterctl vm apply -f web.yaml --diff
+  clusterctl vm apply -f web.yaml --dry-run
   clusterctl vm apply -f web.yaml")]
     Apply(apply::ApplyArgs),
     /// List VMs.
@@ -183,7 +183,7 @@ Examples:
     Delete {
         /// The VM's name.
         name: String,
-        /// Keep the disk files on their volumes.
+        /// Retain the disk files on their volumes, for use by another VM.
         #[arg(long)]
         keep_disks: bool,
     },

@@ -108,6 +108,7 @@ Examples:
     },
     /// Retain an orphaned file, or an existing RBD image or file on a share, for use with
     /// `vm create --disk VOLUME:existing:FILE`.
+    #[command(name = "retain", alias = "adopt")]
     Adopt {
         /// The volume's name.
         volume: String,

@@ -6,11 +6,11 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::stop;
 
-/// Refuses `--force` with `--no-wait`, because only a waiting client can power the VM off.
+/// Refuses `--force-after-timeout` with `--no-wait`, because only a waiting client can power the VM off.
 pub(crate) fn check_options(c: &Context, force: bool) -> Result<(), CliError> {
     if force && c.no_wait {
         return Err(CliError::local(
-            "--force with --no-wait needs format level 3; see: clusterctl cluster upgrade status",
+            "--force-after-timeout with --no-wait needs format level 3; see: clusterctl cluster upgrade status",
         ));
     }
     Ok(())

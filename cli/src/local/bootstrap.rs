@@ -35,7 +35,7 @@ impl LocalCluster {
         // The default parent is world-writable. A user who created the directory first could change what runs in it.
         if fs::metadata(&plan.folder)?.uid() != nix::unistd::geteuid().as_raw() {
             return Err(CliError::Local(format!(
-                "{} belongs to another user; choose another directory with --folder",
+                "{} belongs to another user; choose another directory with --dir",
                 plan.folder.display()
             )));
         }

@@ -50,10 +50,8 @@ Examples:
         volume: String,
     },
     /// List the stored keys, and the volumes that use them.
-    #[command(alias = "ls")]
     List,
     /// Remove a key from the cluster. Its backups can then be restored only with the key file.
-    #[command(alias = "rm")]
     Remove {
         /// The key's ID.
         id: String,

@@ -32,7 +32,7 @@ const WEEKDAYS: [&str; 7] = [
 pub enum Command {
     /// Create or replace a schedule.
     #[command(
-        visible_alias = "add",
+        alias = "add",
         after_help = "\
 Examples:
   clusterctl backup schedule set nightly --tag prod --to-volume backups --at 02:00 --keep-daily 7 --keep-weekly 4
@@ -62,7 +62,7 @@ pub struct SetArgs {
     #[arg(long, value_delimiter = ',')]
     tag: Vec<String>,
     /// The volume that receives the backups.
-    #[arg(long, visible_alias = "volume", value_name = "VOLUME")]
+    #[arg(long, alias = "volume", value_name = "VOLUME")]
     to_volume: String,
     #[command(flatten)]
     times: TimeArgs,

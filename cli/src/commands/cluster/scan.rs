@@ -43,8 +43,8 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_parser = |word: &str| Firmware::of_word(word).ok_or("expected bios, uefi or uefi-secure"))]
     firmware: Option<Firmware>,
     /// Give each VM a TPM, with the state from its NVRAM file.
-    #[arg(long, conflicts_with_all = ["kernel", "self_check"])]
-    tpm: bool,
+    #[arg(long, conflicts_with_all = ["kernel", "self_check"], value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tpm: Option<bool>,
     /// Boot this Linux kernel (ELF vmlinux or bzImage) directly. The path must exist on every node.
     #[arg(long)]
     kernel: Option<String>,
@@ -80,7 +80,7 @@ impl Args {
                 };
                 Boot::Disk(DiskBoot {
                     firmware: self.firmware.unwrap_or(likely).into(),
-                    tpm: self.tpm,
+                    tpm: self.tpm.unwrap_or(false),
                     ..DiskBoot::default()
                 })
             }
@@ -177,7 +177,7 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
     for (vm, former) in existing.iter().filter_map(|vm| groups.remove_entry(vm)) {
         for file in former.disks.into_iter().chain(former.nvram) {
             let why = format!(
-                "it is named after the existing VM {vm}; to use it, run `clusterctl volume adopt {0} {1}`, and attach it as {0}:existing:{1}",
+                "it is named after the existing VM {vm}; to use it, run `clusterctl volume retain {0} {1}`, and attach it as {0}:existing:{1}",
                 args.scan, file.path
             );
             skipped.push((file.path, why));

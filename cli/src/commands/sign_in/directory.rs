@@ -1,4 +1,4 @@
-//! `clusterctl sign-in directory`: configures and tests LDAP and Active Directory.
+//! `clusterctl auth directory`: configures and tests LDAP and Active Directory.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,15 +15,15 @@ use crate::client::{CliError, exit};
 use crate::commands::token::scope;
 use crate::{Context, output, password};
 
-/// Subcommands of `sign-in directory`.
+/// Subcommands of `auth directory`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Set up the directory, or change the given settings. They are tested before they are saved.
     #[command(after_help = "\
 Examples:
-  clusterctl sign-in directory set --url ldaps://dc1.example.com --ca-file ca.cer --bind-user baton@example.com --admin-group 'VM Admins'
-  clusterctl sign-in directory set --operator-group Shop --group-tags Shop shop,web
-  clusterctl sign-in directory set --bind-password-file -")]
+  clusterctl auth directory set --url ldaps://dc1.example.com --ca-file ca.cer --bind-user baton@example.com --admin-group 'VM Admins'
+  clusterctl auth directory set --operator-group Shop --group-tags Shop shop,web
+  clusterctl auth directory set --bind-password-file -")]
     Set(Box<SetArgs>),
     /// Test each directory server, and optionally show the access that a user would get.
     Check {
@@ -34,7 +34,7 @@ Examples:
     Remove,
 }
 
-/// Flags of `sign-in directory set`.
+/// Flags of `auth directory set`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
     /// Replace the servers with these comma-separated ones, which are tried in order:
@@ -99,7 +99,7 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
     };
     let reply = connection.accounts.directory_set(request).await?;
     let text = format!(
-        "{}\n✔ saved the directory; to test a user: clusterctl sign-in directory check USER",
+        "{}\n✔ saved the directory; to test a user: clusterctl auth directory check USER",
         describe(reply.get_ref())
     );
     c.print(reply.get_ref(), text)

@@ -107,7 +107,7 @@ fn named<'g>(
         .collect();
     match entries.is_empty() {
         true => Err(CliError::Local(format!(
-            "the group `{name}` has no role; see: clusterctl sign-in show"
+            "the group `{name}` has no role; see: clusterctl auth show"
         ))),
         false => Ok(entries),
     }

@@ -1,4 +1,4 @@
-//! `clusterctl sign-in oidc`: configures the OpenID Connect provider.
+//! `clusterctl auth oidc`: configures the OpenID Connect provider.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,22 +11,22 @@ use super::{AuthorityArgs, authorities, current, lines, stored, update};
 use crate::client::CliError;
 use crate::{Context, output, password};
 
-/// Subcommands of `sign-in oidc`.
+/// Subcommands of `auth oidc`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Set up the provider, or change the given settings. A change of the issuer, the client or the
     /// groups ends its users' sessions.
     #[command(after_help = "\
 Examples:
-  clusterctl sign-in oidc set --issuer https://login.example.com/realms/it --client-id baton --admin-group vm-admins
-  clusterctl sign-in oidc set --operator-group shop --group-tags shop shop,web
-  clusterctl sign-in oidc set --client-secret-file -")]
+  clusterctl auth oidc set --issuer https://login.example.com/realms/it --client-id baton --admin-group vm-admins
+  clusterctl auth oidc set --operator-group shop --group-tags shop shop,web
+  clusterctl auth oidc set --client-secret-file -")]
     Set(Box<SetArgs>),
     /// Remove the provider, and end its users' sessions.
     Remove,
 }
 
-/// Flags of `sign-in oidc set`.
+/// Flags of `auth oidc set`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
     /// The provider's HTTPS URL, as its discovery document states it.

@@ -31,7 +31,7 @@ pub struct ApplyArgs {
     #[arg(long, short = 'f')]
     file: PathBuf,
     /// Only validate the file, and show the changes and when each would apply.
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long = "dry-run", alias = "diff")]
     diff: bool,
     /// Do not start a newly created VM.
     #[arg(long)]
@@ -44,7 +44,7 @@ struct Plan {
     dry_run: VmApplyReply,
 }
 
-/// The result for one VM, or its preview with `--diff`.
+/// The result for one VM, or its preview with `--dry-run`.
 #[derive(Serialize)]
 struct Outcome {
     name: String,
@@ -223,7 +223,7 @@ async fn apply_all(
     result
 }
 
-/// Carries out a plan, or with `--diff` only describes it.
+/// Carries out a plan, or with `--dry-run` only describes it.
 async fn apply(
     c: &Context,
     connection: &mut Connection,

@@ -20,7 +20,7 @@ use crate::{Context, operations, output};
 #[command(after_help = "\
 Examples:
   clusterctl vm backup db --to-volume backups     runs in the cluster; add --no-wait to return at once
-  clusterctl vm backup db --to /srv/backups       writes the files on this host")]
+  clusterctl vm backup db --to-dir /srv/backups   writes the files on this host")]
 #[command(group = clap::ArgGroup::new("destination").required(true))]
 pub struct BackupArgs {
     /// The VM. It may be running.
@@ -62,7 +62,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
             let volume = volume.unwrap_or_default();
             if volume.is_empty() || volume.contains('/') {
                 return Err(CliError::local(
-                    "--to-volume needs the name of a volume; for a directory, use --to",
+                    "--to-volume needs the name of a volume; for a directory, use --to-dir",
                 ));
             }
             let request = VmBackupCreateRequest {

@@ -110,16 +110,24 @@ pub struct CreateArgs {
     /// Add a tag. Placement rules, backup schedules and access tokens can select VMs by tag. Can be repeated.
     #[arg(long, value_delimiter = ',')]
     tag: Vec<String>,
-    /// Disable high availability: do not restart the VM on another node when its node is lost.
-    #[arg(long)]
+    /// Restart the VM on another node when its node is lost (high availability). Default: true.
+    #[arg(long, value_name = "BOOL")]
+    failover: Option<bool>,
+    /// The same as --failover=false.
+    #[arg(long, hide = true, conflicts_with = "failover")]
     no_failover: bool,
     /// Protect the VM from deletion.
-    #[arg(long)]
-    protected: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protected: Option<bool>,
     #[command(flatten)]
     notes: super::notes::NotesArgs,
-    /// Keep the VM running without a lease until the storage server rejects its I/O.
-    #[arg(long)]
+    /// Action when the VM's node loses its lease: freeze or run-until-fenced. Default: freeze.
+    ///
+    /// `run-until-fenced` keeps the VM running until the storage server rejects its I/O.
+    #[arg(long, value_name = "ACTION", value_parser = on_isolation)]
+    on_isolation: Option<OnIsolation>,
+    /// The same as --on-lease-loss run-until-fenced.
+    #[arg(long, hide = true, conflicts_with = "on_isolation")]
     run_until_fenced: bool,
     /// Action when the guest reboots: restart or stop.
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
@@ -232,7 +240,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
     };
     let on_isolation = match args.run_until_fenced {
         true => OnIsolation::RunUntilFenced,
-        false => OnIsolation::Freeze,
+        false => args.on_isolation.unwrap_or(OnIsolation::Freeze),
     };
     let mut spec = VmSpec {
         vcpus: args.cpu.unwrap_or(vcpus),
@@ -241,7 +249,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
         disks,
         nics,
         priority: Some(args.priority.into()),
-        failover: Some(!args.no_failover),
+        failover: Some(args.failover.unwrap_or(!args.no_failover)),
         on_isolation: on_isolation.into(),
         on_reboot: args.on_reboot.into(),
         on_crash: args.on_crash.into(),
@@ -250,7 +258,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
         migration_transport: args.migration_transport.unwrap_or_default().into(),
         witness: args.witness.clone(),
         tags: args.tag.clone(),
-        protected: args.protected.then_some(true),
+        protected: args.protected.filter(|protected| *protected),
         ..VmSpec::default()
     };
     devices::set_cpu_model(&mut spec, &args.cpu_model)?;
@@ -378,6 +386,10 @@ pub(super) fn hot_guest(word: &str) -> Result<HotGuest, ValueError> {
     known.ok_or(ValueError::Expected("slow, leave, stop or post-copy"))
 }
 
+pub(super) fn on_isolation(word: &str) -> Result<OnIsolation, ValueError> {
+    OnIsolation::of_word(word).ok_or(ValueError::Expected("freeze or run-until-fenced"))
+}
+
 /// Parses `--on-reboot` and `--on-crash`.
 pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
     OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
@@ -495,6 +507,16 @@ mod tests {
         let spec = of("x web-1 --tag web --tag blue").unwrap();
         assert_eq!(spec.tags, ["web", "blue"]);
         assert_eq!((spec.vcpus, spec.on_crash()), (1, OnEnd::Restart));
+    }
+
+    #[test]
+    fn former_switches_give_the_same_vm() {
+        let former = of("x w --no-failover --run-until-fenced").unwrap();
+        let current = of("x w --failover=false --on-isolation run-until-fenced --protected=false");
+        assert_eq!(former, current.unwrap());
+        assert_eq!(former.failover, Some(false));
+        assert_eq!(former.on_isolation(), OnIsolation::RunUntilFenced);
+        assert_eq!(of("x --protected w").unwrap().protected, Some(true));
     }
 
     #[test]

@@ -46,17 +46,17 @@ pub struct QemuArgs {
     #[arg(long, help_heading = HEADING, value_name = "PLACE", value_parser = ["first", "last", "off"])]
     network_boot: Option<String>,
     /// Add a TPM 2.0 device. Use --tpm=false for none.
-    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tpm: Option<bool>,
     /// Add a vsock device, whose address is the VM's ID. Use --vsock=false for none.
-    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     vsock: Option<bool>,
     /// Add or remove CPU features, such as +pcid,-avx512f. Replaces the VM's list; an empty value
     /// clears it.
     #[arg(long, help_heading = HEADING, value_name = "FLAGS", allow_hyphen_values = true)]
     cpu_flags: Option<String>,
     /// Enable nested virtualization. Use --nested=false to disable it.
-    #[arg(long, help_heading = HEADING, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = HEADING, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     nested: Option<bool>,
     /// The time base of the real-time clock.
     #[arg(long, help_heading = HEADING, value_parser = ["utc", "local"])]

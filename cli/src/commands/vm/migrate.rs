@@ -25,7 +25,7 @@ pub struct MoveStorageArgs {
     #[arg(long, default_value = "0", value_parser = parse_bytes)]
     bandwidth: u64,
     /// Only check whether the disks can be moved, and list every obstacle.
-    #[arg(long, visible_alias = "check")]
+    #[arg(long, alias = "check")]
     dry_run: bool,
 }
 
@@ -84,7 +84,7 @@ pub struct MigrateArgs {
     #[command(flatten)]
     mapping: MappingArgs,
     /// Only check whether the VM can be migrated, and list every obstacle. Another cluster reports its first one.
-    #[arg(long, visible_alias = "check")]
+    #[arg(long, alias = "check")]
     dry_run: bool,
 }
 

@@ -6,7 +6,7 @@ use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
 use super::checks::require_network_api;
-use super::create::{hot_guest, on_end, transport};
+use super::create::{hot_guest, on_end, on_isolation, transport};
 use super::device_options::{DeviceEdit, is_link_down};
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, qemu_config};
 use super::scheduling::SchedulingArgs;
@@ -31,7 +31,7 @@ pub struct SetArgs {
     /// first.
     #[arg(long)]
     priority: Option<u16>,
-    /// Restart the VM on another node when its node is lost (high availability): true or false.
+    /// Restart the VM on another node when its node is lost (high availability).
     #[arg(long, value_name = "BOOL")]
     failover: Option<bool>,
     /// Protect the VM from deletion. Use --protected=false to allow it again.
@@ -63,7 +63,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "MODEL")]
     cpu_model: Option<String>,
     /// Action when the VM's node loses its lease: freeze or run-until-fenced.
-    #[arg(long, value_name = "ACTION", value_parser = |word: &str| OnIsolation::of_word(word).ok_or("expected freeze or run-until-fenced"))]
+    #[arg(long, value_name = "ACTION", value_parser = on_isolation)]
     on_isolation: Option<OnIsolation>,
     /// Add a disk, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
@@ -72,7 +72,7 @@ pub struct SetArgs {
     /// --os or --firmware.
     #[arg(long, conflicts_with_all = ["os", "firmware"])]
     self_check: bool,
-    /// Detach a disk, by its number in `vm show` or its file name. The file is kept.
+    /// Detach a disk, by its number in `vm show` or its file name. The file is retained.
     #[arg(long, value_name = "NUMBER|FILE")]
     remove_disk: Vec<String>,
     /// Set a disk's bus, such as 0=virtio, 0=scsi or 0=sata.
@@ -115,7 +115,7 @@ pub struct SetArgs {
     #[arg(long, conflicts_with = "cdrom")]
     eject: bool,
     /// Reset the UEFI and TPM state. The VM loses its boot entries and keys, including disk
-    /// encryption keys. The old NVRAM file is kept.
+    /// encryption keys. The old NVRAM file is retained.
     #[arg(long)]
     new_nvram: bool,
     #[command(flatten)]

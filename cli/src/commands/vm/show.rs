@@ -1,7 +1,7 @@
 //! Formats VMs for `vm list` and `vm show`.
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{VmSpec, VmView};
+use proto::admin::{LeaseState, VmSpec, VmView};
 
 use super::changes;
 use super::devices::describe_nic;
@@ -248,7 +248,11 @@ fn hardware(vm: &VmView) -> Vec<String> {
                 "disk {number}       {}:{} {size} ({}), {}{}{}",
                 disk.volume,
                 disk.path,
-                disk.state(),
+                match disk.state() {
+                    // For a VM, "held" means that its restart is blocked.
+                    LeaseState::Held => "active",
+                    other => other.word(),
+                },
                 known.bus(),
                 serial
                     .map(|serial| format!(", serial {serial}"))
@@ -276,11 +280,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pending_resize_is_shown() {
+    fn a_disk_shows_its_lease_and_pending_resize() {
         let vm = |grows_to| VmView {
             disks: vec![LeaseView {
                 size_bytes: 1 << 30,
                 grows_to,
+                state: LeaseState::Held.into(),
                 ..LeaseView::default()
             }],
             spec: Some(VmSpec {
@@ -290,7 +295,7 @@ mod tests {
             ..VmView::default()
         };
         assert!(describe(&vm(2 << 30)).contains("1 GiB, resize to 2 GiB pending"));
-        assert!(!describe(&vm(0)).contains("pending"));
+        assert!(describe(&vm(0)).contains("1 GiB (active)"));
     }
 
     #[test]

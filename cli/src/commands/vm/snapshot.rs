@@ -66,7 +66,7 @@ pub enum Command {
         name: String,
     },
     /// Revert a stopped VM to a snapshot. Later writes are lost, unless another snapshot has them.
-    #[command(visible_aliases = ["rollback", "restore"])]
+    #[command(aliases = ["rollback", "restore"])]
     #[command(after_help = "Examples:
   clusterctl vm snapshot revert web before-upgrade
   clusterctl vm snapshot revert web --cancel")]

@@ -11,7 +11,6 @@ use crate::output::{self, Format};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List the disks in the trash, oldest first.
-    #[command(alias = "ls")]
     List {
         /// The volume's name. Default: all volumes.
         volume: Option<String>,
@@ -20,7 +19,7 @@ pub(crate) enum Command {
     #[command(after_help = "\
 Examples:
   clusterctl volume trash restore --vm web
-  clusterctl volume trash restore --vm web --deletion 812 --as web-old
+  clusterctl volume trash restore --vm web --deletion 812 --new-name web-old
   clusterctl volume trash restore vol-a web-8-0.raw")]
     Restore(RestoreArgs),
     /// Permanently delete the files in a volume's trash.

@@ -1,0 +1,171 @@
+//! Tests the command tree against "Command grammar" in CONTRIBUTING.md.
+
+use clap::{Arg, ArgMatches, Command, CommandFactory, Parser};
+
+use super::grammar::RENAMED;
+use crate::Args;
+
+/// Every visible command, with its path.
+fn commands() -> Vec<(String, Command)> {
+    let mut root = Args::command().term_width(100);
+    root.build();
+    let (mut all, mut pending) = (Vec::new(), vec![("clusterctl".to_owned(), root)]);
+    while let Some((path, command)) = pending.pop() {
+        let subcommands = command.get_subcommands();
+        let visible = subcommands.filter(|it| !it.is_hide_set() && it.get_name() != "help");
+        pending.extend(visible.map(|it| (format!("{path} {}", it.get_name()), it.clone())));
+        all.push((path, command));
+    }
+    all
+}
+
+/// Every visible option, with its command's path and its name.
+fn options() -> Vec<(String, String, Arg)> {
+    let mut all = Vec::new();
+    for (path, command) in commands() {
+        let visible = command.get_arguments().filter(|it| !it.is_hide_set());
+        all.extend(
+            visible.filter_map(|it| Some((path.clone(), it.get_long()?.into(), it.clone()))),
+        );
+    }
+    all
+}
+
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    std::iter::once("clusterctl").chain(line.split(' '))
+}
+
+fn matches(line: &str) -> ArgMatches {
+    let matches = Args::command().try_get_matches_from(words(line));
+    matches.unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+#[test]
+fn the_most_specific_row_runs() {
+    for (line, path) in [
+        ("vm start web", "vm"),
+        ("vm rm web --purge", "vm delete"),
+        ("vm snapshot delete web old", "vm"),
+        ("backup key list", "backup key"),
+        ("dev up --lun 1GiB", "dev up"),
+        ("plan export", "plan"),
+        ("status", "status"),
+    ] {
+        let command = Args::try_parse_from(words(line)).expect(line).command;
+        assert_eq!(format!("{command:?}"), format!("Tree({path})"));
+    }
+    let each = super::parse(&["vm", "set", "web", "--convergence", "slow"]);
+    assert_eq!(each.expect("a line of `vm each`").path, "vm");
+}
+
+#[test]
+fn verbs_come_in_pairs() {
+    for (path, command) in commands() {
+        let has = |name: &str| command.get_subcommands().any(|it| it.get_name() == name);
+        assert!(!has("add") || (has("remove") && !has("delete")), "{path}");
+        assert!(!has("remove") || has("add") || has("set"), "{path}");
+        for verb in "new destroy rm ls get info edit update modify".split(' ') {
+            assert!(!has(verb), "{path} {verb}");
+        }
+    }
+}
+
+#[test]
+fn every_common_verb_is_accepted() {
+    for (path, command) in commands() {
+        for verbs in [
+            &["create", "add"][..],
+            &["delete", "remove", "rm"],
+            &["list", "ls"],
+        ] {
+            let accepted = verbs.iter().filter_map(|it| command.find_subcommand(it));
+            assert!(
+                [0, verbs.len()].contains(&accepted.count()),
+                "{path} {verbs:?}"
+            );
+        }
+    }
+    assert!(Args::try_parse_from(words("cluster create a=1")).is_err());
+}
+
+#[test]
+fn boolean_settings_take_true_or_false() {
+    let options = options();
+    let is_boolean = |option: &Arg| {
+        let values = option.get_possible_values();
+        values.iter().map(|it| it.get_name()).eq(["true", "false"])
+    };
+    for (path, name, option) in &options {
+        let is_setting = options.iter().any(|it| it.1 == *name && is_boolean(&it.2));
+        assert_eq!(is_boolean(option), is_setting, "{path} --{name}");
+        let skips = ["no-nic", "no-start", "no-tags", "no-wait"].contains(&name.as_str());
+        assert!(skips || !name.starts_with("no-"), "{path} --{name}");
+        assert!(!["enable", "disable"].contains(&name.as_str()), "{path}");
+    }
+}
+
+#[test]
+fn a_volume_option_has_a_direction_where_two_could_be_meant() {
+    let options = options();
+    for (path, name, option) in options.iter().filter(|it| it.1.contains("volume")) {
+        let has_plain = options.iter().any(|it| it.0 == *path && it.1 == "volume");
+        match name.as_str() {
+            "volume" | "map-volume" => {}
+            "from-volume" => assert!(!has_plain, "{path}"),
+            "to-volume" => {
+                let aliases = option.get_all_aliases().unwrap_or_default();
+                assert!(!has_plain && aliases.contains(&"volume"), "{path}");
+            }
+            _ => panic!("{path} --{name}"),
+        }
+    }
+}
+
+#[test]
+fn help_shows_only_current_spellings() {
+    let retired = "adopt sign-in --check --diff --disable --no-failover --run-until-fenced";
+    for (path, mut command) in commands() {
+        assert_eq!(command.get_visible_aliases().count(), 0, "{path}");
+        let renamed = RENAMED.iter().filter(|it| path.ends_with(it.0));
+        let renamed: Vec<String> = renamed.map(|it| format!("--{}", it.1)).collect();
+        let help = command.render_long_help().to_string();
+        assert!(!help.contains("[alias"), "{path}");
+        for word in help.split(|it: char| !it.is_alphanumeric() && it != '-') {
+            let is_former = retired
+                .split(' ')
+                .any(|it| it == word && it.starts_with('-'))
+                || renamed.iter().any(|it| it == word);
+            assert!(!is_former, "{path}: {word}");
+        }
+        assert!(retired.split(' ').all(|it| it != command.get_name()));
+    }
+}
+
+#[test]
+fn other_spellings_mean_the_same() {
+    for (other, current) in [
+        ("sign-in show", "auth show"),
+        ("evacuate n1", "drain n1"),
+        ("network delete lan", "network remove lan"),
+        ("token delete t1", "token revoke t1"),
+        (
+            "rule create a affinity --vm b",
+            "rule set a affinity --vm b",
+        ),
+        ("user create a --role admin", "user add a --role admin"),
+        ("volume adopt a b", "volume retain a b"),
+        ("dev down --folder d", "dev down --dir d"),
+        ("vm apply -f f --diff", "vm apply -f f --dry-run"),
+        ("vm backup a --to d", "vm backup a --to-dir d"),
+        ("vm backup a --volume v", "vm backup a --to-volume v"),
+        ("vm restore b --volume v", "vm restore b --to-volume v"),
+        ("backup list --from-volume v", "backup list --volume v"),
+        (
+            "vm shutdown a --force",
+            "vm shutdown a --force-after-timeout",
+        ),
+        ("migrate a --hot-guest stop", "migrate a --convergence stop"),
+    ] {
+        assert_eq!(matches(other), matches(current), "{other}");
+    }
+}
