@@ -80,9 +80,10 @@ use contexts::ConnectionOptions;
 pub use invocation::Context;
 use output::Format;
 use proto::token::Secret;
+use tree::help::HelpLayout;
 use user_text::escape;
 
-/// Shown under the commands.
+/// The end of `--help`.
 const AFTER_HELP: &str = "\
 Examples:
   clusterctl demo                                 Demonstrate a migration, a drain and a failover
@@ -108,7 +109,8 @@ With -o json, errors are printed as JSON on standard error.";
     name = "clusterctl",
     version,
     propagate_version = true,
-    after_help = AFTER_HELP
+    after_long_help = AFTER_HELP,
+    lay_out_help()
 )]
 pub struct Args {
     /// The node to connect to: `host:port` or the path of a Unix socket. With a comma-separated

@@ -277,7 +277,7 @@ fn reference() -> String {
         if !rows.is_empty() {
             write!(text, "\n| Argument | Description |\n|---|---|\n{rows}").unwrap();
         }
-        if let Some(examples) = command.get_after_help() {
+        if let Some(examples) = command.get_after_long_help().or(command.get_after_help()) {
             write!(
                 text,
                 "\n```text\n{}\n```\n",

@@ -4,6 +4,7 @@
 //! therefore a row here, which takes precedence over the row of its parent.
 
 mod grammar;
+pub(crate) mod help;
 #[cfg(test)]
 mod tests;
 
@@ -218,7 +219,7 @@ impl Row {
 fn parse(words: &[&str]) -> Result<Action, clap::Error> {
     let root = Command::new("clusterctl").bin_name("clusterctl");
     let root = Action::augment_subcommands(root.no_binary_name(true));
-    Action::from_arg_matches(&root.try_get_matches_from(words)?)
+    Action::from_arg_matches(&help::shorten(root, "").try_get_matches_from(words)?)
 }
 
 impl Subcommand for Action {

@@ -92,7 +92,7 @@ Examples:
         /// The VM's name.
         name: String,
     },
-    /// Change a VM's vCPUs, memory, devices, CDs, cloud-init data, notes, tags or policies.
+    /// Change a VM's vCPUs, memory, devices, CDs, cloud-init data, tags or policies.
     ///
     /// Changes apply immediately where possible, otherwise at the next start.
     #[command(after_help = "\
@@ -228,16 +228,15 @@ Examples:
     Snapshot(snapshot::Command),
     /// Back a VM up to a volume or a local directory; incremental after the first time.
     Backup(backup::BackupArgs),
-    /// Export a stopped VM's disks over NBD, so that local programs can copy, inspect or repair
-    /// them.
+    /// Export a stopped VM's disks over NBD, to copy, inspect or repair them.
     #[command(after_help = "Examples:
   clusterctl vm export web
   clusterctl vm export web --run 'qemu-img convert -O qcow2 $DISK0 web.qcow2'")]
     Export(export::ExportArgs),
     /// Create a copy of a running or stopped VM.
     Clone(clone::CloneArgs),
-    /// Import a VM and its disks from libvirt, Proxmox VE, VMware, Hyper-V, VirtualBox or oVirt.
-    #[command(after_help = import::examples())]
+    /// Import a VM from libvirt, Proxmox VE, VMware, Hyper-V, VirtualBox or oVirt.
+    #[command(after_help = import::EXAMPLES, after_long_help = import::examples())]
     Import(import::ImportArgs),
     /// Create a VM from a backup, or restore a VM in place.
     Restore(restore::RestoreArgs),

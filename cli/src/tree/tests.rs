@@ -169,3 +169,48 @@ fn other_spellings_mean_the_same() {
         assert_eq!(matches(other), matches(current), "{other}");
     }
 }
+
+#[test]
+fn short_help_fits_50_lines() {
+    let mut too_long = Vec::new();
+    for (path, mut command) in commands() {
+        let lines = command.render_help().to_string().lines().count();
+        too_long.extend((lines > 50).then(|| format!("{path}: {lines}")));
+    }
+    assert!(too_long.is_empty(), "{too_long:#?}");
+}
+
+#[test]
+fn options_that_only_long_help_shows_have_headings() {
+    for (path, name, option) in options().iter().filter(|it| it.2.is_hide_short_help_set()) {
+        assert!(option.get_help_heading().is_some(), "{path} --{name}");
+    }
+}
+
+#[test]
+fn top_level_help_groups_every_command() {
+    let mut root = Args::command().term_width(100);
+    let (short, long) = (
+        root.render_help().to_string(),
+        root.render_long_help().to_string(),
+    );
+    assert!(
+        long.contains("\nCommands:\n Get started\n  demo "),
+        "{long}"
+    );
+    let visible = root.get_subcommands().filter(|it| !it.is_hide_set());
+    for name in visible.map(Command::get_name).filter(|it| *it != "help") {
+        assert_eq!(
+            long.matches(&format!("\n  {name:10}  ")).count(),
+            1,
+            "{name}"
+        );
+        assert!(short.split([' ', ',', '\n']).any(|it| it == name), "{name}");
+    }
+    for example in long
+        .lines()
+        .filter_map(|it| it.strip_prefix("  clusterctl "))
+    {
+        matches(example.split("  ").next().unwrap_or_default());
+    }
+}

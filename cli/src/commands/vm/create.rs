@@ -33,13 +33,14 @@ pub struct CreateArgs {
     /// The VM's name, using a-z, 0-9 and '-'.
     name: String,
     /// Number of vCPUs. Default: 1, or 2 for Windows.
-    #[arg(long)]
+    #[arg(long, value_name = "COUNT")]
     cpu: Option<u32>,
     /// Memory size, such as 512MiB or 4GiB; a plain number is MiB. Default: 256MiB, 1GiB with
     /// firmware, or 4GiB for Windows.
-    #[arg(long, value_parser = parse_mib)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_mib)]
     memory: Option<u64>,
     /// Boot from a cloud image or an installed system, given as a cluster image, a local file or an HTTP(S) URL.
+    ///
     /// The VM starts at once, and its first disk is filled in the background. Without --disk, that disk has the image's size.
     #[arg(long, value_name = "IMAGE|FILE|URL")]
     image: Option<String>,
@@ -68,9 +69,10 @@ pub struct CreateArgs {
     /// `,iops=500` and `,rate=50MB/s` set limits; see `vm set --disk-limit`.
     #[arg(long, value_parser = devices::disk)]
     disk: Vec<Disk>,
-    /// Add a network interface on a network (see `network list`) or a bridge:
-    /// `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down][,trunks=10,20-29][,rate=100Mbit/s]`.
-    /// Can be repeated. In a cluster from `dev up`, a VM with firmware gets one on the network `nat` by default.
+    /// Add a network interface on a network (see `network list`) or a bridge, such as prod or br0,vlan=20. Can be repeated.
+    ///
+    /// The full form is `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down][,trunks=10,20-29][,rate=100Mbit/s]`.
+    /// In a cluster from `dev up`, a VM with firmware gets one on the network `nat` by default.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,
     /// Create the VM without a network interface.

@@ -34,7 +34,7 @@ use std::process::ExitCode;
 
 pub use self::args::ImportArgs;
 use self::args::System;
-pub(super) use self::args::examples;
+pub(super) use self::args::{EXAMPLES, examples};
 use self::error::ImportError;
 use self::ova::Package;
 use self::report::printable;

@@ -40,7 +40,12 @@ pub struct MigrateArgs {
     /// The VM's name.
     name: String,
     /// The destination node. Default: the most suitable node.
-    #[arg(long, default_value = "")]
+    #[arg(
+        long,
+        value_name = "NODE",
+        default_value = "",
+        hide_default_value = true
+    )]
     to: String,
     /// Number of TCP connections. 0 uses the cluster setting.
     #[arg(long, default_value_t = 0)]

@@ -20,12 +20,14 @@ use crate::value_error::ValueError;
 #[derive(Debug, clap::Args)]
 pub struct SetArgs {
     /// Number of vCPUs. An increase applies immediately if the VM started with --max-cpu.
-    #[arg(long)]
+    #[arg(long, value_name = "COUNT")]
     cpu: Option<u32>,
-    /// Memory size, such as 512MiB or 4GiB. On QEMU, a size below the VM's size at start applies
+    /// Memory size, such as 512MiB or 4GiB.
+    ///
+    /// On QEMU, a size below the VM's size at start applies
     /// immediately if the guest has a balloon driver. An increase applies immediately if the VM
     /// started with --max-memory.
-    #[arg(long, value_parser = parse_mib)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_mib)]
     memory: Option<u64>,
     /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
     /// first.
@@ -65,7 +67,7 @@ pub struct SetArgs {
     /// Action when the VM's node loses its lease: freeze or run-until-fenced.
     #[arg(long, value_name = "ACTION", value_parser = on_isolation)]
     on_isolation: Option<OnIsolation>,
-    /// Add a disk, in the format of `vm create --disk`.
+    /// Add a disk, such as vol-a:100GiB, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]
     add_disk: Vec<Disk>,
     /// Allow the self-checking test guest to OVERWRITE disks that have contents. To boot from such a disk instead, use
@@ -99,7 +101,7 @@ pub struct SetArgs {
     /// Connect or disconnect a network interface, such as 0=up or 0=down.
     #[arg(long, value_name = "NUMBER=STATE", value_parser = |text: &str| device_value(text, "0=up", is_link_down))]
     nic_link: Vec<(String, bool)>,
-    /// Add a network interface, in the format of `vm create --nic`.
+    /// Add a network interface, such as prod, in the format of `vm create --nic`.
     #[arg(long, value_name = "NIC", value_parser = devices::nic)]
     add_nic: Vec<Nic>,
     /// Remove a network interface, by its number in `vm show` or its MAC address.

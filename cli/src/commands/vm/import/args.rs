@@ -65,19 +65,21 @@ pub(super) enum System {
     Hyperv,
 }
 
-/// The end of the command's help.
+pub(crate) const EXAMPLES: &str = "Examples:
+  clusterctl vm import libvirt web.xml --dry-run
+  clusterctl vm import proxmox 100.conf --disks /srv/copies --bridge vmbr0=prod
+  clusterctl vm import ova appliance.ova --volume vol-a
+  clusterctl vm import vmx /srv/copies/mail --bridge 'VM Network=prod'
+  clusterctl vm import hyperv app.json --disks /srv/copies --os windows-2025";
+
+/// The end of the command's `--help`.
 pub(crate) fn examples() -> String {
     let command: Vec<String> = hyperv::COMMAND
         .lines()
         .map(|line| format!("  {line}"))
         .collect();
     format!(
-        "Examples:
-  clusterctl vm import libvirt web.xml --dry-run
-  clusterctl vm import proxmox 100.conf --disks /srv/copies --bridge vmbr0=prod
-  clusterctl vm import ova appliance.ova --volume vol-a
-  clusterctl vm import vmx /srv/copies/mail --bridge 'VM Network=prod'
-  clusterctl vm import hyperv app.json --disks /srv/copies --os windows-2025
+        "{EXAMPLES}
 
 To write app.json, run this in PowerShell on the Hyper-V host:
 {}",
