@@ -33,6 +33,7 @@ fn rows() -> Vec<Row> {
             "Rename a node. Its VMs keep running, and rules, volumes and networks follow it"),
 
         group("vm", vm::run, "Create, run, change, migrate, back up and restore VMs"),
+        command("vm list", vm::listing::run, "List VMs, with optional filters and columns"),
         options("vm delete", vm::delete_with),
         command("vm each", async |c: &Context, args| vm::each::run(c, args, parse).await,
             "Run a `vm` command for several VMs, selected by name, tag or node\n\n\

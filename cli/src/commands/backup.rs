@@ -142,7 +142,13 @@ async fn list(c: &Context, vm: Option<&str>, place: &LocationArgs) -> Result<Exi
         return print(c, &list_directory(directory, vm).await?);
     }
     let (mut connection, vm) = (c.connect().await?, vm.unwrap_or_default());
-    let backups = list_volume(&mut connection, place, vm.to_owned(), None).await?;
+    let backups = list_volume(
+        &mut connection,
+        place.volume.as_deref(),
+        vm.to_owned(),
+        None,
+    )
+    .await?;
     let code = print(c, &backups)?;
     if c.output == Format::Table {
         let open = progress::open_backups(&mut connection).await;
@@ -169,14 +175,14 @@ async fn list_directory(directory: &Path, vm: Option<&str>) -> Result<Vec<VmBack
     Ok(backups)
 }
 
-async fn list_volume(
+pub(super) async fn list_volume(
     connection: &mut Connection,
-    place: &LocationArgs,
+    volume: Option<&str>,
     vm: String,
     retention: Option<Retention>,
 ) -> Result<Vec<VmBackupView>, CliError> {
     let mut request = VmBackupListRequest {
-        from: place.volume.clone().unwrap_or_default(),
+        from: volume.unwrap_or_default().to_owned(),
         vm,
         retention,
         ..VmBackupListRequest::default()
@@ -346,7 +352,15 @@ async fn prune(
 ) -> Result<ExitCode, CliError> {
     let mut local = None;
     let backups = match &place.dir {
-        None => list_volume(&mut c.connect().await?, &place, vm.clone(), Some(retention)).await?,
+        None => {
+            list_volume(
+                &mut c.connect().await?,
+                place.volume.as_deref(),
+                vm.clone(),
+                Some(retention),
+            )
+            .await?
+        }
         Some(directory) => {
             let repository = backup_directory::open_existing(directory)?;
             let lock = (!dry_run).then(|| Lock::take(directory, &vm)).transpose()?;

@@ -31,6 +31,7 @@ pub(crate) mod forget;
 mod hotplug;
 pub(crate) mod image_disks;
 pub(crate) mod import;
+pub(crate) mod listing;
 mod migrate;
 mod notes;
 mod outcome;
@@ -263,21 +264,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Resume { name } => power::run(c, &name, Wish::Resume, false).await,
         Command::Vnc { name, port } => screen::vnc(c, &name, port).await,
         Command::Screenshot { name, file } => screen::screenshot(c, &name, file).await,
-        Command::List => {
-            let vms = list(&mut c.connect().await?, "").await?;
-            match c.output {
-                Format::Json => output::json(&vms)?,
-                Format::Table => output::table_with(
-                    &[
-                        "NAME", "STATE", "NODE", "CPU", "MEMORY", "DISKS", "TOKEN", "FAILOVER",
-                        "PRIORITY",
-                    ],
-                    &["PRIORITY", "TOKEN", "FAILOVER"],
-                    vms.iter().map(show::row).collect(),
-                )?,
-            }
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::List => listing::run(c, listing::ListArgs::default()).await,
         Command::Show { name } => {
             let vm = find(&mut c.connect().await?, &name).await?;
             match c.output {

@@ -44,6 +44,7 @@ fn matches(line: &str) -> ArgMatches {
 fn the_most_specific_row_runs() {
     for (line, path) in [
         ("vm start web", "vm"),
+        ("vm ls --tag web", "vm list"),
         ("vm rm web --purge", "vm delete"),
         ("vm snapshot delete web old", "vm"),
         ("backup key list", "backup key"),

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use proto::admin::VmView;
 use user_text::escape;
 
+use super::listing::matches;
 use super::query::list;
 use crate::Context;
 use crate::action::Action;
@@ -161,16 +162,8 @@ fn select(args: &EachArgs, vms: &[VmView]) -> Result<Vec<String>, CliError> {
     if let Some(name) = args.vm.iter().find(is_unknown) {
         return Err(not_found(format!("there is no VM {name}")));
     }
-    let allows = |wanted: &[String], values: &[String]| {
-        wanted.is_empty()
-            || values
-                .iter()
-                .any(|it| !it.is_empty() && wanted.contains(it))
-    };
     let is_selected = |vm: &&VmView| {
-        allows(&args.vm, std::slice::from_ref(&vm.name))
-            && allows(&args.node, std::slice::from_ref(&vm.node))
-            && allows(&args.tag, vm.spec.as_ref().map_or(&[][..], |it| &it.tags))
+        (args.vm.is_empty() || args.vm.contains(&vm.name)) && matches(vm, &args.tag, &args.node)
     };
     let selected = vms.iter().filter(is_selected);
     let names: Vec<String> = selected.map(|vm| vm.name.clone()).collect();

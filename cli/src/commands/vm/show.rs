@@ -1,4 +1,4 @@
-//! Formats VMs for `vm list` and `vm show`.
+//! Formats a VM for `vm show`.
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{LeaseState, VmSpec, VmView};
@@ -6,29 +6,6 @@ use proto::admin::{LeaseState, VmSpec, VmView};
 use super::changes;
 use super::devices::describe_nic;
 use crate::output;
-
-pub(super) fn row(vm: &VmView) -> Vec<String> {
-    let disks: u64 = vm.disks.iter().map(|disk| disk.size_bytes).sum();
-    vec![
-        vm.name.clone(),
-        vm.state().to_string(),
-        vm.node.clone(),
-        vm.vcpus.to_string(),
-        format!("{} MiB", vm.memory_mib),
-        if vm.disks.is_empty() {
-            String::new()
-        } else {
-            output::bytes(disks)
-        },
-        format!("t{}", vm.token),
-        if vm.failover {
-            "restart".into()
-        } else {
-            "off".into()
-        },
-        vm.priority.to_string(),
-    ]
-}
 
 /// Names the kind of guest that a VM runs.
 pub(super) fn guest_kind(spec: &VmSpec) -> String {
