@@ -56,6 +56,7 @@ fn rows() -> Vec<Row> {
             longer."),
 
         group("volume", volume::run, "Manage storage volumes, their disk files and the trash"),
+        command("volume show", volume::show::run, "Show a volume's state, capacity, fencing and VMs"),
         options("volume add", volume::run_with),
         command("volume set", volume::set::run,
             "Change a volume's credentials, or its address after its server was renumbered or replaced"),

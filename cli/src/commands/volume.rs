@@ -2,6 +2,7 @@
 
 pub(super) mod credentials;
 pub(crate) mod set;
+pub(crate) mod show;
 pub(crate) mod trash;
 
 use std::path::{Path, PathBuf};
@@ -176,7 +177,7 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     // The report has the encryption of a share or pool.
     let tls = match view.url.starts_with("smb:") || view.url.starts_with("rbd:") {
         true => String::new(),
-        false => format!(" · tls {}", yes_or_no(view.tls)),
+        false => format!(" · tls {}", show::yes_or_no(view.tls)),
     };
     output::text(format!(
         "✔ volume {} · fence class {} · settle {} ms{tls}",
@@ -288,12 +289,9 @@ pub(crate) async fn run_with(
             match c.output {
                 Format::Json => output::json(&volumes)?,
                 Format::Table => output::table_with(
-                    &[
-                        "NAME", "STATE", "FENCE", "TLS", "SETTLE", "SIZE", "FREE", "TRASH",
-                        "LEASES", "NODES", "URL",
-                    ],
+                    &show::COLUMNS,
                     &["SETTLE", "TLS", "NODES", "LEASES", "TRASH"],
-                    volumes.iter().map(row).collect(),
+                    volumes.iter().map(show::row).collect(),
                 )?,
             }
             for volume in volumes.iter().filter(|it| !it.report.is_empty()) {
@@ -412,10 +410,6 @@ fn file_row(file: &VolumeFile) -> Vec<String> {
     ]
 }
 
-fn yes_or_no(yes: bool) -> &'static str {
-    if yes { "yes" } else { "no" }
-}
-
 /// The cluster's own limit. It also stops the reading of a wrong, large file.
 const AUTHORITY_BYTES_MAX: u64 = 16 << 10;
 
@@ -437,52 +431,4 @@ pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
         ))),
         Ok(text) => Ok(text),
     }
-}
-
-/// Formats the nodes with access, including redirected ones: `all (n1 through n3)`.
-fn nodes(volume: &VolumeView) -> String {
-    let all = match volume.nodes.is_empty() {
-        true => "all".to_owned(),
-        false => volume.nodes.join(","),
-    };
-    let redirected = volume.redirected.iter();
-    let redirected: Vec<String> = redirected
-        .map(|redirect| format!("{} through {}", redirect.node, redirect.through))
-        .collect();
-    if redirected.is_empty() {
-        return all;
-    }
-    format!("{all} ({})", redirected.join(", "))
-}
-
-fn row(volume: &VolumeView) -> Vec<String> {
-    vec![
-        volume.name.clone(),
-        volume.state().to_string(),
-        volume.fence_class.clone(),
-        if volume.url.starts_with("nfs:") {
-            yes_or_no(volume.tls).into()
-        } else {
-            String::new()
-        },
-        format!("{} ms", volume.settle_ms),
-        output::bytes(volume.size_bytes),
-        if volume.free_bytes > 0
-            || ["lun:", "smb:", "rbd:"]
-                .iter()
-                .any(|it| volume.url.starts_with(it))
-        {
-            output::bytes(volume.free_bytes)
-        } else {
-            String::new()
-        },
-        output::bytes(volume.trash_bytes),
-        volume.leases.to_string(),
-        match volume.shared_with.join(", ") {
-            others if others.is_empty() => nodes(volume),
-            owner if volume.borrowed => format!("{} (shared by {owner})", nodes(volume)),
-            others => format!("{} (shared with {others})", nodes(volume)),
-        },
-        volume.url.clone(),
-    ]
 }

@@ -47,6 +47,7 @@ fn the_most_specific_row_runs() {
         ("vm ls --tag web", "vm list"),
         ("vm rm web --purge", "vm delete"),
         ("vm snapshot delete web old", "vm"),
+        ("volume show vol-a", "volume show"),
         ("backup key list", "backup key"),
         ("dev up --lun 1GiB", "dev up"),
         ("plan export", "plan"),
