@@ -37,17 +37,12 @@ pub(super) fn apply(command: Command, path: &str) -> Command {
         .flat_map(|it| it.get_all_aliases().chain([it.get_name()]))
         .map(str::to_owned)
         .collect();
-    let has = |name: &str| command.get_subcommands().any(|it| it.get_name() == name);
-    let set_creates = has("remove") && !has("add");
     command
         .mut_args(|option| respell(option, path))
         .mut_subcommands(|sub| {
             let name = sub.get_name();
-            let synonyms: &[&'static str] = match SYNONYMS.iter().find(|it| it.0 == name) {
-                Some((_, synonyms)) => synonyms,
-                None if name == "set" && set_creates => &["add", "create"],
-                None => &[],
-            };
+            let synonyms = SYNONYMS.iter().find(|it| it.0 == name);
+            let synonyms = synonyms.map_or(&[][..], |it| it.1);
             let path = format!("{path} {name}");
             let free = synonyms
                 .iter()

@@ -144,16 +144,24 @@ fn help_shows_only_current_spellings() {
 }
 
 #[test]
+fn add_does_not_stand_for_a_set_that_replaces_a_list() {
+    let parses = |line: &str| super::parse(&Vec::from_iter(line.split(' '))).is_ok();
+    for line in [
+        "mail set --to bob@example.com",
+        "auth directory set --url ldaps://dc2.example.com",
+    ] {
+        assert!(parses(line), "{line}");
+        assert!(!parses(&line.replace(" set ", " add ")), "{line}");
+    }
+}
+
+#[test]
 fn other_spellings_mean_the_same() {
     for (other, current) in [
         ("sign-in show", "auth show"),
         ("evacuate n1", "drain n1"),
         ("network delete lan", "network remove lan"),
         ("token delete t1", "token revoke t1"),
-        (
-            "rule create a affinity --vm b",
-            "rule set a affinity --vm b",
-        ),
         ("user create a --role admin", "user add a --role admin"),
         ("volume adopt a b", "volume retain a b"),
         ("dev down --folder d", "dev down --dir d"),

@@ -32,7 +32,7 @@ const WEEKDAYS: [&str; 7] = [
 pub enum Command {
     /// Create or replace a schedule.
     #[command(
-        alias = "add",
+        aliases = ["add", "create"],
         after_help = "\
 Examples:
   clusterctl backup schedule set nightly --tag prod --to-volume backups --at 02:00 --keep-daily 7 --keep-weekly 4

@@ -17,7 +17,7 @@ use crate::output::{self, Format};
 pub enum Command {
     /// Create or replace a schedule. It deletes only the snapshots that it has taken itself.
     #[command(
-        alias = "add",
+        aliases = ["add", "create"],
         after_help = "\
 Examples:
   clusterctl vm snapshot schedule set hourly --tag prod --every 1h --keep-last 12 --keep-daily 7"
