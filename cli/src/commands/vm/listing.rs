@@ -31,7 +31,7 @@ pub(crate) struct ListArgs {
     /// Show these comma-separated columns of the table. Default: all but the last three.
     ///
     /// `addresses` come from the guest agent. `last-backup` is the time of the newest intact backup with the VM's name on
-    /// any volume; it reads every volume's list of backups. JSON and YAML ignore this option.
+    /// any volume, even that of a deleted VM with the same name. JSON and YAML ignore this option.
     #[arg(long, value_delimiter = ',', ignore_case = true)]
     columns: Vec<Column>,
 }
@@ -153,7 +153,9 @@ async fn all_backups(connection: &mut Connection) -> Result<Vec<VmBackupView>, C
 
 fn newest(backups: Vec<VmBackupView>) -> LastBackups {
     let mut newest = LastBackups::new();
-    for backup in backups.into_iter().filter(|it| it.problem.is_empty()) {
+    // A backup that is dated in the future has a warning, and would hide that later backups are missing.
+    let is_sound = |it: &VmBackupView| it.problem.is_empty() && it.warning.is_empty();
+    for backup in backups.into_iter().filter(is_sound) {
         let at_ms = newest.entry(backup.vm).or_default();
         *at_ms = backup.taken_at_ms.max(*at_ms);
     }
@@ -213,6 +215,10 @@ mod tests {
             backup("web", 1_000, ""),
             backup("web", 3_000, "a file is missing"),
             backup("db", 4_000, ""),
+            VmBackupView {
+                warning: "dated in the future".into(),
+                ..backup("web", 5_000, "")
+            },
         ]);
         let columns = parse("--columns last-backup,TAGS,addresses")
             .unwrap()
