@@ -48,9 +48,9 @@ impl OptionalPart {
     fn remedy(self) -> &'static str {
         match self {
             OptionalPart::Oidc => {
-                "check the provider, and its settings in `clusterctl sign-in show` or [oidc] of clusterd.toml"
+                "check the provider, and its settings in `clusterctl auth show` or [oidc] of clusterd.toml"
             }
-            OptionalPart::Directory => "run: clusterctl sign-in directory check",
+            OptionalPart::Directory => "run: clusterctl auth directory check",
             OptionalPart::Webhook => "check the receiver, and [alert-webhook] in clusterd.toml",
             OptionalPart::Mail => "check the SMTP server and the mail settings",
             OptionalPart::History => {

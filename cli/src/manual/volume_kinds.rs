@@ -32,7 +32,9 @@ const FEATURES: [(&str, Feature); 7] = [
     ),
     ("Redirected I/O", |it, _| it.can_redirect),
     ("Shared between clusters", |it, _| it.can_share),
-    ("`--run-until-fenced`", |_, fence| fence.stores_tokens()),
+    ("`--on-lease-loss run-until-fenced`", |_, fence| {
+        fence.stores_tokens()
+    }),
     ("Needs credentials", |it, _| it.has_account),
     ("I/O passes through the storage broker", |it, _| {
         it.needs_broker()

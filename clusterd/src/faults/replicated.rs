@@ -25,14 +25,14 @@ pub(crate) fn expiring_in_state(state: &ClusterState, now_ms: u64) -> Vec<Fault>
         add(
             "the directory's CA",
             Validity::of_authorities(&directory.ca_pem),
-            "store the current one with: clusterctl sign-in directory set",
+            "store the current one with: clusterctl auth directory set",
         );
     }
     if let Some(oidc) = &state.sign_in.oidc {
         add(
             "the OIDC provider's CA",
             Validity::of_authorities(&oidc.ca_pem),
-            "store the current one with: clusterctl sign-in oidc set",
+            "store the current one with: clusterctl auth oidc set",
         );
     }
     for volume in state.volumes.values() {

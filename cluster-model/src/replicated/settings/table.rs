@@ -148,7 +148,7 @@ pub const SETTINGS: &[Setting] = settings! {
         details: "`slow` throttles the guest. `leave` aborts without throttling. `stop` throttles, then pauses \
                   the guest for up to a minute. `post-copy` resumes on the destination and \
                   fetches memory on demand; until that completes, a failure of either node loses the running VM. \
-                  A VM's own setting and `migrate --hot-guest` override it.",
+                  A VM's own setting and `migrate --convergence` override it.",
         allowed: Allowed::OneOf(&["slow", "leave", "stop", "post-copy"]),
         title: "Convergence policy",
         hint: "For guests that write memory faster than it is copied.",

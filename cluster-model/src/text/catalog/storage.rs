@@ -220,7 +220,7 @@ messages! {
     StoredDisksDiffer(vm, found)
         "its definition on the storage lists other disks than the cluster's record, which may be older. {found}When the disks are right, run: clusterctl vm set {vm} --accept-disks"
     DisksAddedLater(vm, disks)
-        "The record lacks {disks}; attach each with `clusterctl volume adopt VOLUME FILE` and `clusterctl vm set {vm} --add-disk VOLUME:existing:FILE`. "
+        "The record lacks {disks}; attach each with `clusterctl volume retain VOLUME FILE` and `clusterctl vm set {vm} --add-disk VOLUME:existing:FILE`. "
     DisksRemovedLater(vm, disks)
         "Only the record has {disks}; detach each with `clusterctl vm set {vm} --remove-disk NUMBER`, which keeps the file. "
     DisksMovedLater(vm, volume, disks)

@@ -137,6 +137,6 @@ fn unusable(node: &NodeHandle, error: &DirectoryError) -> Status {
     if LOGGED_INTERVAL.swap(interval, Ordering::Relaxed) != interval {
         tracing::warn!(%error, "cannot use the directory for a sign-in");
     }
-    let message = "the directory is not available; try again later, or sign in as a local user. An administrator can find the cause with: clusterctl sign-in directory check";
+    let message = "the directory is not available; try again later, or sign in as a local user. An administrator can find the cause with: clusterctl auth directory check";
     status(Code::Unavailable, "E-PROVIDER", message)
 }

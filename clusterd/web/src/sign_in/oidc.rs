@@ -138,7 +138,7 @@ fn failed(kind: &str) -> Redirect {
 }
 
 fn not_configured() -> ApiError {
-    ApiError::not_found("OIDC is not configured; see: clusterctl sign-in oidc set --help")
+    ApiError::not_found("OIDC is not configured; see: clusterctl auth oidc set --help")
 }
 
 /// The provider accepts only registered redirect URIs, so a forged `Host` header gains nothing.

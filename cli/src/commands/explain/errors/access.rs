@@ -47,7 +47,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         ],
         next_steps: &[
             "Sign in as a local user, or use `sudo clusterctl` on a node.",
-            "Check `clusterctl sign-in show` and `clusterctl sign-in directory check`, and correct the settings.",
+            "Check `clusterctl auth show` and `clusterctl auth directory check`, and correct the settings.",
         ],
         manual: Some("how-to/access.md#get-back-in"),
     },

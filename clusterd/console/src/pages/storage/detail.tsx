@@ -113,7 +113,7 @@ function leave(volume: string, path: string, keep: boolean) {
     action: keep ? "Retain file" : "Delete file",
     danger: !keep,
     operation: "VolumeFileLeave",
-    command: clusterctl(keep ? "volume adopt" : "volume delete-file", [volume, path]),
+    command: clusterctl(keep ? "volume retain" : "volume delete-file", [volume, path]),
     run: () => call("VolumeFileLeave", { path: { volume }, body: { path, keep } }),
   });
 }

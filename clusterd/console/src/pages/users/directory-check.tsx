@@ -27,7 +27,7 @@ export function CheckDialog({ result }: { result?: Result }) {
       title="Test the directory"
       action="Test"
       operation="DirectoryCheck"
-      command={clusterctl("sign-in directory check", name ? [name] : [])}
+      command={clusterctl("auth directory check", name ? [name] : [])}
       onSubmit={submit}
     >
       <TextField

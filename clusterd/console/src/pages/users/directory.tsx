@@ -28,7 +28,7 @@ const remove = () =>
     action: "Remove",
     danger: true,
     operation: "DirectoryDelete",
-    command: clusterctl("sign-in directory remove"),
+    command: clusterctl("auth directory remove"),
     run: () => call("DirectoryDelete"),
     done: "Removed the directory",
   });
@@ -103,7 +103,7 @@ function EditDialog({ settings: { directory: old, has_bind_password } }: { setti
   // The server does not send a stored password to other servers, or for another account.
   const keepsPassword =
     has_bind_password && old?.servers.join() === servers.join() && old.ca_pem === ca_pem && old.bind_user === bind_user;
-  const command = clusterctl("sign-in directory set", [], {
+  const command = clusterctl("auth directory set", [], {
     url: changed(old?.servers.join(), servers.join() || "URL"),
     ...authorityFlags(old?.ca_pem, ca_pem),
     "bind-user": changed(old?.bind_user, bind_user),

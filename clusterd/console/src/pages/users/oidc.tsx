@@ -33,7 +33,7 @@ const remove = () =>
     action: "Remove",
     danger: true,
     operation: "OidcDelete",
-    command: clusterctl("sign-in oidc remove"),
+    command: clusterctl("auth oidc remove"),
     run: () => call("OidcDelete"),
     done: "Removed the OIDC provider",
   });
@@ -125,7 +125,7 @@ function EditDialog({ settings: { oidc: old, has_client_secret } }: { settings: 
   // The server does not send a stored secret to another provider.
   const keepsSecret = has_client_secret && isSameClient && old.ca_pem === ca_pem;
   const isSameAccess = isSameClient && old.groups_claim === groups_claim && withGroups("", old.groups, groups) === "";
-  const command = clusterctl("sign-in oidc set", [], {
+  const command = clusterctl("auth oidc set", [], {
     issuer: changed(old?.issuer, issuer || "URL"),
     "client-id": changed(old?.client_id, client_id || "ID"),
     "client-secret-file": !isPublic && secret && "-",

@@ -54,7 +54,7 @@ function valuesOf(spec: Spec) {
     "drain-strategy": spec.scheduling?.drain ?? "live",
     "auto-migrate": spec.scheduling?.auto_migrate ?? true,
     "downtime-max-ms": String(spec.downtime_max_ms ?? ""),
-    "hot-guest": spec.hot_guest,
+    convergence: spec.hot_guest,
     firmware: pc?.firmware ?? "bios",
     boot: pc?.cdrom_first ? ("cdrom" as const) : ("disk" as const),
     "network-boot": pc?.network_boot ?? "off",
@@ -86,7 +86,7 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
     on_crash: values["on-crash"],
     on_reboot: values["on-reboot"],
     downtime_max_ms: Number(values["downtime-max-ms"]) || null,
-    hot_guest: values["hot-guest"],
+    hot_guest: values.convergence,
     // Older format levels refuse any scheduling policy.
     ...(Object.keys(scheduling).length > 0 && { scheduling: { ...spec.scheduling, ...scheduling } }),
     ...(pc && {
@@ -213,7 +213,7 @@ export function EditDialog({ vm }: { vm: Vm }) {
             {...field("downtime-max-ms")}
           />
         </FieldRow>
-        <SelectField label={CONVERGENCE_LABEL} options={policies} {...field("hot-guest")} />
+        <SelectField label={CONVERGENCE_LABEL} options={policies} {...field("convergence")} />
         <CheckField label="Allow automatic migrations, such as for load balancing" {...field("auto-migrate")} />
       </Advanced>
       {pcOf(spec) && (

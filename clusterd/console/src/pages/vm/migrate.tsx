@@ -54,7 +54,7 @@ export function MigrateDialog({ vm }: { vm: Vm }) {
     "with-storage": values.withStorage,
     bandwidth: bandwidth > 0 && sizeText(bandwidth),
     "downtime-max-ms": values.downtime,
-    "hot-guest": values.hotGuest !== "usual" && values.hotGuest,
+    convergence: values.hotGuest !== "usual" && values.hotGuest,
   });
   return (
     <FormDialog

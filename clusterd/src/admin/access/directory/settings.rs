@@ -77,7 +77,7 @@ impl AccountsService {
         let client = Client::current(&self.node).await.map_err(unusable)?;
         let client = client.ok_or_else(|| {
             let message =
-                "the cluster has no directory; add one with: clusterctl sign-in directory set";
+                "the cluster has no directory; add one with: clusterctl auth directory set";
             status(Code::NotFound, "E-NOTFOUND", message)
         })?;
         client.forget_refusal().await;

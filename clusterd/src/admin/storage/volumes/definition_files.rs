@@ -238,7 +238,7 @@ impl Stored {
                     format!("volume {}, which you can scan", disk.volume_name)
                 });
             problems.push(format!(
-                "these files are outdated, because the disks moved to {place}. To use them anyway, run `volume adopt`, and attach them with: clusterctl vm create --disk VOLUME:existing:FILE"
+                "these files are outdated, because the disks moved to {place}. To use them anyway, run `volume retain`, and attach them with: clusterctl vm create --disk VOLUME:existing:FILE"
             ));
         }
         for disk in &mut spec.disks {

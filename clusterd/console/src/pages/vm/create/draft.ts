@@ -137,7 +137,7 @@ export function commandOf(draft: Draft, imageBytes: number): string {
     nic: draft.nics.map(({ network, vlan }) => (network || "NETWORK") + (vlan ? `,vlan=${vlan}` : "")),
     ...cloudInitFlags(cloudInit(draft)),
     tag: parseList(draft.tags),
-    "no-failover": !draft.failover,
+    failover: !draft.failover && "false",
     "no-start": !start || node !== "",
   });
   return start && node ? `${create}\n${clusterctl("vm start", [name], { on: node })}` : create;
