@@ -82,7 +82,7 @@ impl TestCluster {
         self.create_on(machine, None).await
     }
 
-    /// Like [`TestCluster::create`], then migrates the VM to `node` if necessary.
+    /// Like [`TestCluster::create`], but starts the VM on `node`.
     pub async fn create_on(&self, machine: &TestVm, node: Option<&str>) -> anyhow::Result<VmView> {
         let mut api = self.api().await?;
         let disks = if machine.disk_bytes == 0 {
@@ -102,23 +102,20 @@ impl TestCluster {
             change: Some(change(None, "test")),
             name: machine.name.clone(),
             spec: Some(serde_json::from_value(spec)?),
-            start: true,
+            start: node.is_none(),
         };
         api.api.vm_create(request).await?;
+        if let Some(node) = node {
+            let request = VmStartRequest {
+                change: Some(change(None, "test")),
+                name: machine.name.clone(),
+                node: node.into(),
+                skip_admission: false,
+            };
+            api.api.vm_start(request).await?;
+        }
         self.wait_running(&machine.name).await?;
         self.wait_progress(&machine.name).await?;
-        if let Some(node) = node
-            && self.vm(&machine.name).await?.node != node
-        {
-            let end = self.migrate(&machine.name, node).await?;
-            ensure!(
-                end.state() == MigrationState::CutOver,
-                "placing {} on {node}: {}",
-                machine.name,
-                end.reason
-            );
-            self.wait_progress(&machine.name).await?;
-        }
         self.vm(&machine.name).await
     }
 
