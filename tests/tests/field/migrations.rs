@@ -190,11 +190,14 @@ async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
         ..Setup::new(3, Leases::Standard)
     })
     .await?;
+    cluster.does("cluster set balance_auto=false").await?;
     let count = host_util::testing::by_tier(4, 20);
     let names: Vec<String> = (0..count).map(|number| format!("vm-{number}")).collect();
     for name in &names {
         let machine = TestVm {
             working_set_mib: 64,
+            // The guests must leave the host's CPUs to the migrations.
+            dirty_mib_s: 1,
             ..TestVm::small(name)
         };
         cluster.create_on(&machine, Some("n1")).await?;

@@ -98,6 +98,7 @@ const CLUSTER: Suite = Suite {
 pub const ALONE: Patterns = &[
     "tests/tests/cluster::linux_guest",
     "tests/tests/cluster::network",
+    "tests/tests/field::migrations::large_drain_does_not_starve_leases",
 ];
 
 /// Ignored functions that are no tests.
