@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use fuzz::target::Target;
 use host_util::lock::MutexExt;
+use host_util::testing::PATIENCE;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::build::output_dir;
 use crate::corpus;
-use crate::run::{INPUT_SECONDS_MAX, Outcome};
+use crate::run::Outcome;
 
 /// The maximum number of mutations per input.
 const CHANGES_MAX: u64 = 4;
@@ -147,10 +148,10 @@ impl Watch {
                 let late = running
                     .locked()
                     .clone()
-                    .filter(|(since, _)| since.elapsed().as_secs() > INPUT_SECONDS_MAX.into());
+                    .filter(|(since, _)| since.elapsed() > PATIENCE);
                 if let Some((_, input)) = late {
                     let written = fs::write(&path, input);
-                    eprintln!("an input runs for ever: {} ({written:?})", path.display());
+                    eprintln!("an input hangs: {} ({written:?})", path.display());
                     std::process::exit(1);
                 }
                 drop(running);

@@ -12,7 +12,7 @@ use crate::build::{Programs, output_dir};
 use crate::corpus;
 
 /// The timeout of one input, which normally takes microseconds.
-pub const INPUT_SECONDS_MAX: u32 = 20;
+const INPUT_SECONDS_MAX: u32 = 20;
 
 /// The process's memory limit. Each target has a lower, exactly counted limit.
 const PROCESS_MIB_MAX: u32 = 2048;
