@@ -111,6 +111,16 @@ async fn a_returning_node_catches_up_and_keeps_history_across_a_restart() -> any
     cluster.local.start_node(away)?;
     wait_saved(&cluster, "n3", &before).await?;
     wait_saved(&cluster, "n3", &after).await?;
+    // History can arrive before the log does, and a node stores its commit index only with the next entry.
+    for priority in [1, 2] {
+        let change = format!("vm set web --priority {priority}");
+        cluster.does(&change).await?;
+        let is_applied = async || {
+            let vm = cluster.seen_by("web", "n3").await?;
+            Ok((vm.priority == priority).then_some(()))
+        };
+        wait_until("the change on n3", is_applied).await?;
+    }
 
     for at in 0..3 {
         cluster.local.kill_node(at);
