@@ -53,7 +53,8 @@ fn histories_cover_all_features() {
     let (mut left, mut let_in, mut voters, mut installs, mut restarts) = (0, 0, 0, 0, 0);
     let (mut reverts, mut merges) = (0, 0);
     let (mut resumes, mut isolations, mut releases, mut revocations) = (0, 0, 0, 0);
-    for seed in 1..=60 {
+    // Only every fifth seed uses snapshots, and one in six of those gets as far as a revert.
+    for seed in (1..60).chain((60..400).step_by(5)) {
         let mut world = World::new(seed, None, false);
         world.run();
         resumes += world.counts.resumes;
