@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use host_util::guests::in_user_mode;
 use host_util::testing::{by_tier, wait_until};
 use nix::sys::signal::Signal;
 use proto::admin::{MigrationState, VmListRequest};
@@ -204,8 +205,8 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    // Without hardware KVM a guest needs about 6 % of a CPU, so more would overload two cores.
-    let machines = by_tier(10, 16);
+    // In user mode a guest needs about 6 % of a CPU, so 50 would overload two cores.
+    let machines = by_tier(10, if in_user_mode() { 16 } else { 50 });
     let outage = Duration::from_secs(by_tier(60, 600));
     let cluster = TestCluster::start(Setup {
         memory_mib: 4_096,
