@@ -7,7 +7,7 @@ use super::results::{Results, Run};
 use crate::git::Repository;
 use crate::suites::{Suite, Tier};
 
-/// Why a suite is due. A greater value means a more outdated result.
+/// The reason that a suite must run again, in ascending order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// Its code differs from the tested code. Uncommitted changes add no commit.
