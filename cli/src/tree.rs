@@ -29,6 +29,10 @@ fn rows() -> Vec<Row> {
             "Check all nodes and volumes, and migrate a temporary test VM around the cluster"),
 
         group("node", node::run, "Add, drain, patch and remove nodes"),
+        command("node cordon", node::cordon::run,
+            "Keep further VMs off a node, and leave its VMs running\n\n\
+            Until it is uncordoned, no VM starts on the node, migrates to it or fails over to it. A VM that stops there \
+            can start again only on another node."),
         command("node rename", node::rename::run,
             "Rename a node. Its VMs keep running, and rules, volumes and networks follow it"),
 

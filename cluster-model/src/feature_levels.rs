@@ -274,6 +274,9 @@ pub const DAILY_VERBS: u32 = 2;
 /// The test guest starts on a disk with other data only by permission ([`crate::VmSpec::overwrite_disks`]).
 pub const BLANK_TEST_DISKS: u32 = 5;
 
+/// A node can refuse further VMs without a drain.
+pub(crate) const CORDONS: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

@@ -390,12 +390,15 @@ async fn undo(
             node: node.to_owned(),
             failback: true,
         };
-        api.node_uncordon(from_hook(request)).await?;
+        // Only an administrator ends a cordon.
+        if !own.cordoned {
+            api.node_uncordon(from_hook(request)).await?;
+        }
         record.drained = false;
         save(config, record)?;
     }
-    // A node that an administrator drained takes no VMs, so the cluster chooses one.
-    let stays_drained = is_drained(&mut api, node).await?;
+    // A node that an administrator drained or cordoned takes no VMs, so the cluster chooses one.
+    let stays_drained = own.cordoned || is_drained(&mut api, node).await?;
     let node = if stays_drained { "" } else { node };
     let mut result = Ok(stays_drained);
     for name in record.stopped.clone() {

@@ -94,6 +94,7 @@ words! {
         Lost = "lost",
         Quarantined = "quarantined",
         Isolated = "isolated",
+        Cordoned = "cordoned",
     }
     finding_state: FindingState {
         Unknown = "unknown",

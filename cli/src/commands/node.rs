@@ -2,6 +2,7 @@
 
 mod add;
 mod check;
+pub(crate) mod cordon;
 mod drain;
 mod drain_text;
 mod join_tokens;

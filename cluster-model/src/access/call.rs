@@ -81,6 +81,7 @@ calls! {
     NodeConfirmOff:  Operator, Cluster, Changes;
     NodeDrain:       Operator, Cluster, Changes;
     NodeDrainStatus: Viewer,   Look,    Reads;
+    NodeCordon:      Operator, Cluster, Changes;
     NodeUncordon:    Operator, Cluster, Changes;
 
     VmCreate:        Operator, Machine, Changes;

@@ -500,6 +500,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Remote(command) => command.call(),
         Command::Scheduling(command) => match command {
             SchedulingCommand::StartDrains { .. } => Some(Call::NodeDrain),
+            SchedulingCommand::Cordon { .. } => Some(Call::NodeCordon),
             SchedulingCommand::SetLabels { .. } => Some(Call::NodeLabel),
             SchedulingCommand::Disarm { .. } => Some(Call::HaDisarm),
             // Overriding admission needs the same role as changing its policy.

@@ -14,8 +14,9 @@ use cluster_model::{
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
-    NodeConfirmOffRequest, NodeDrainStatusRequest, NodeLabelRequest, NodeListReply,
-    NodeListRequest, NodeRemoveRequest, NodeRenameRequest, NodeUncordonReply, NodeUncordonRequest,
+    NodeConfirmOffRequest, NodeCordonRequest, NodeDrainStatusRequest, NodeLabelRequest,
+    NodeListReply, NodeListRequest, NodeRemoveRequest, NodeRenameRequest, NodeUncordonReply,
+    NodeUncordonRequest,
 };
 use tonic::{Code, Status};
 
@@ -279,6 +280,18 @@ impl AdminService {
             .max()
             .unwrap_or(0);
         Ok(status)
+    }
+
+    pub(super) async fn node_cordon(
+        &self,
+        principal: &Principal,
+        request: NodeCordonRequest,
+    ) -> Result<proto::admin::Done, Status> {
+        let change = parse_change(principal, request.change)?;
+        let node = node_named(&*self.cluster_state()?, &request.node)?.id;
+        let command = Command::Scheduling(SchedulingCommand::Cordon { node });
+        let (index, _) = self.propose(&change, command).await?;
+        Ok(proto::admin::Done { log_index: index.0 })
     }
 
     pub(super) async fn node_uncordon(

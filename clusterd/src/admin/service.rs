@@ -323,6 +323,7 @@ grpc_service! {
         node_rename(NodeRenameRequest) -> Done;
         node_drain(NodeDrainRequest) -> DrainPlan;
         node_drain_status(NodeDrainStatusRequest) -> DrainStatus;
+        node_cordon(NodeCordonRequest) -> Done;
         node_uncordon(NodeUncordonRequest) -> NodeUncordonReply;
         vm_create(VmCreateRequest) -> VmReply;
         vm_list(VmListRequest) -> VmListReply;

@@ -118,3 +118,29 @@ async fn learner_handles_only_its_own_shutdown() -> anyhow::Result<()> {
     cluster.wait_progress("pinned").await?;
     cluster.no_loss("pinned")
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cordon_keeps_vms_off_a_node_and_outlasts_its_shutdown() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::new(2, Leases::Standard)).await?;
+    let on_n2 = async |arguments: &[&str]| clusterd_on(&cluster, "n2", arguments).await?.ended(0);
+    cluster.create_on(&TestVm::small("web"), Some("n2")).await?;
+    cluster.does("node cordon n2").await?;
+    ensure!(cluster.does("node list").await?.contains("cordoned"));
+    cluster.wait_progress("web").await?;
+    ensure!(cluster.vm("web").await?.node == "n2");
+
+    on_n2(&["host-stops", "--by", "reboot"]).await?;
+    on_n2(&["host-started"]).await?;
+    cluster.wait_progress("web").await?;
+    cluster
+        .refuses("migrate web --to n2", "it is cordoned")
+        .await?;
+
+    on_n2(&["host-stops", "--by", "power-off"]).await?;
+    on_n2(&["host-started"]).await?;
+    cluster.does("-y node maintain n2 --run true").await?;
+    cluster.refuses("migrate web --to n2", "uncordon").await?;
+    cluster.does("uncordon n2").await?;
+    cluster.does("migrate web --to n2").await?;
+    cluster.no_loss("web")
+}

@@ -177,8 +177,13 @@ impl Maintenance<'_> {
             Ok(has_booted && node.state() == NodeState::Drained && node.lease_slack_ms > 0)
         })
         .await?;
-        let not_returned = self.fail_back(connection).await?;
-        eprintln!("✔ {} is back in service", self.name);
+        let mut not_returned = Vec::new();
+        if named(&list(connection).await?, self.name)?.cordoned {
+            eprintln!("✔ {} is back, and stays cordoned", self.name);
+        } else {
+            not_returned = self.fail_back(connection).await?;
+            eprintln!("✔ {} is back in service", self.name);
+        }
         Ok(Maintained {
             node: self.name.to_owned(),
             moved,

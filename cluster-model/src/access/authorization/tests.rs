@@ -102,6 +102,7 @@ const OPERATOR: &[&str] = &[
     "ImageDelete",
     "NodeConfirmOff",
     "NodeDrain",
+    "NodeCordon",
     "NodeUncordon",
     "VmCreate",
     "VmSet",

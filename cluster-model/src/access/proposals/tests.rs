@@ -115,7 +115,8 @@ fn rule(command: &Command) -> Rule {
                 Rule::Own
             }
             SchedulingCommand::StartDrains { .. }
-            | SchedulingCommand::SetLabels { .. }
+            | SchedulingCommand::Cordon { .. }
+| SchedulingCommand::SetLabels { .. }
             | SchedulingCommand::Arm { .. } => Rule::Cluster(Role::Operator),
             SchedulingCommand::Disarm { .. } | SchedulingCommand::Admit { .. } => {
                 Rule::Cluster(Role::Admin)

@@ -80,6 +80,7 @@ impl ClusterState {
                 liveness: Liveness::Joining,
                 up_since: LogIndex(0),
                 duty: MaintenanceState::Active,
+                cordoned: false,
                 facts: NodeFacts::default(),
                 uid: broker_uid.saturating_add(spread),
                 absence: None,

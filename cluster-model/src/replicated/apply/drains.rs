@@ -1,4 +1,4 @@
-//! Applies the commands that drain and uncordon a node.
+//! Applies the commands that drain, cordon and uncordon a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,16 +73,7 @@ impl ClusterState {
                 by_node: false,
             },
         );
-        // Abort incoming migrations.
-        let coming: Vec<_> = self
-            .migrations
-            .values()
-            .filter(|migration| migration.to == node && migration.is_open())
-            .map(|migration| migration.id)
-            .collect();
-        for migration in coming {
-            self.end_migration_aborted(entry, migration, &text!(NodeBeingDrained, name));
-        }
+        self.abort_incoming(entry, node, &text!(NodeBeingDrained, name));
         self.note(
             entry,
             Severity::Info,
@@ -96,6 +87,37 @@ impl ClusterState {
             None,
         );
         Ok(Outcome::Nothing)
+    }
+
+    pub(super) fn cordon(&mut self, entry: &mut Entry<'_>, node: NodeId) -> Applied {
+        let known = self.node_mut(node)?;
+        if !std::mem::replace(&mut known.cordoned, true) {
+            let detail = text!(Cordoned, name = known.name);
+            self.failbacks.remove(&node);
+            self.abort_incoming(entry, node, &detail);
+            let objects = vec![Object::Node(node)];
+            self.note(
+                entry,
+                Severity::Info,
+                objects,
+                "node.cordoned",
+                detail,
+                None,
+            );
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    fn abort_incoming(&mut self, entry: &mut Entry<'_>, node: NodeId, reason: &str) {
+        let incoming: Vec<_> = self
+            .migrations
+            .values()
+            .filter(|migration| migration.to == node && migration.is_open())
+            .map(|migration| migration.id)
+            .collect();
+        for migration in incoming {
+            self.end_migration_aborted(entry, migration, reason);
+        }
     }
 
     pub(super) fn drain_trouble(
@@ -243,6 +265,7 @@ impl ClusterState {
         failback: bool,
     ) -> Applied {
         let known = self.node_mut(node)?;
+        known.cordoned = false;
         if known.liveness == Liveness::Quarantined {
             known.losses.clear();
             // The node counts as lost until it registers at its next heartbeat.

@@ -28,6 +28,7 @@ impl ClusterState {
         }
         match step {
             HostStep::Drain => self.begin_own_drain(entry, node),
+            HostStep::Uncordon if self.node(node)?.cordoned => Ok(Outcome::Nothing),
             HostStep::Uncordon => match self.drains.get(&node) {
                 Some(drain) if drain.by_node => self.remove_drain(entry, node, true),
                 _ => Ok(Outcome::Nothing),
@@ -87,7 +88,8 @@ impl ClusterState {
             self.scheduling.stopped_by.remove(&vm);
             return Ok(Outcome::Nothing);
         }
-        let on = (!self.drains.contains_key(&node)).then_some(node);
+        let is_closed = self.drains.contains_key(&node) || self.node(node)?.cordoned;
+        let on = (!is_closed).then_some(node);
         self.dispatch(entry, &desire(vm, Desired::Running, on))?;
         // Admission control does not apply, because the VM was running before.
         self.scheduling.requested.remove(&vm);

@@ -32,6 +32,7 @@ impl ClusterState {
                 with_storage,
                 deadline,
             } => self.start_drains(entry, nodes, reason, *with_storage, *deadline),
+            SchedulingCommand::Cordon { node } => self.cordon(entry, *node),
             SchedulingCommand::SetLabels { node, set, remove } => {
                 self.set_labels(entry, *node, set, remove)
             }

@@ -91,6 +91,8 @@ pub enum SchedulingCommand {
     },
     /// Replaces the text of an active alert, without an event.
     UpdateAlert { kind: AlertKind, says: String },
+    /// Makes a node refuse further VMs until it is uncordoned. Its VMs keep running.
+    Cordon { node: NodeId },
 }
 
 /// A change that a node may make without a user's token. A step whose condition does not hold changes nothing.
@@ -114,6 +116,7 @@ impl SchedulingCommand {
                 nodes.first().copied().map(Object::Node)
             }
             SchedulingCommand::SetLabels { node, .. }
+            | SchedulingCommand::Cordon { node }
             | SchedulingCommand::MissingBridges { node, .. }
             | SchedulingCommand::HostShutdown { node, .. }
             | SchedulingCommand::SetAddresses { node, .. }

@@ -46,6 +46,7 @@ levels! {
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
         SetLabels { node, set, remove } = SCHEDULER,
+        Cordon { node } = CORDONS,
         MissingBridges { node, bridges } = SCHEDULER,
         Restart { vm, expects, why } = SCHEDULER,
         Admit { vm } = SCHEDULER,

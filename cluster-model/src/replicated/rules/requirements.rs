@@ -28,6 +28,7 @@ pub(crate) fn check_accepts_vms(node: &Node) -> Result<(), Rejection> {
         (_, _, MaintenanceState::Draining) => unfit(text!(UnfitDraining)),
         (_, _, MaintenanceState::Leaving) => unfit(text!(UnfitLeaving)),
         (_, _, MaintenanceState::Drained) => unfit(text!(UnfitDrained)),
+        (_, _, MaintenanceState::Active) if node.cordoned => unfit(text!(UnfitCordoned)),
         (_, Liveness::Up, MaintenanceState::Active) => Ok(()),
     }
 }

@@ -177,6 +177,9 @@ pub struct Node {
     #[serde(default)]
     pub up_since: LogIndex,
     pub duty: MaintenanceState,
+    /// An administrator has made the node refuse further VMs. This outlasts the drain of a host shutdown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cordoned: bool,
     pub facts: NodeFacts,
     /// The AUTH_SYS uid of its data calls; never the broker's.
     pub uid: u32,

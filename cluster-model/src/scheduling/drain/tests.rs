@@ -223,6 +223,27 @@ fn uncordon_takes_back_what_the_drain_had_queued() {
     assert_eq!(next(&world.state, &Observed::default()), vec![]);
 }
 
+#[test]
+fn a_cordoned_node_keeps_its_vms_and_receives_none() {
+    let (mut world, node) = (World::new(2, 1_000), NodeId(2));
+    world.running("a", 100, NODE);
+    let stays = world.running("b", 100, node);
+    drain(&mut world);
+    let queue = next(&world.state, &Observed::default()).remove(0);
+    world.done(queue);
+    let cordon = Command::Scheduling(crate::SchedulingCommand::Cordon { node });
+    assert_eq!(cordon.level(), 5);
+    world.done(cordon);
+    assert!(world.state.migrations.values().all(|it| !it.is_open()));
+    assert_eq!(world.vm(stays).ownership.owner, Some(node));
+    assert!(!world.state.accepts_vms(&world.state.nodes[&node]));
+    world.done(Command::Uncordon {
+        node,
+        failback: false,
+    });
+    assert!(world.state.accepts_vms(&world.state.nodes[&node]));
+}
+
 /// Applies the drains' commands at a time until there are no more.
 fn settle_at(world: &mut World, at_ms: u64) {
     let observed = Observed {

@@ -23,6 +23,7 @@ messages! {
     DrainStopped(stopped) ", {stopped} stopped meanwhile"
     DrainWaiting(waits) ", {waits} waiting to restart on another node"
     DrainCancelled "the drain was cancelled by uncordon"
+    Cordoned(name) "{name} is cordoned, and accepts no further VMs"
     Uncordoned(name) "{name} accepts VMs again"
 
     // apply/failback.rs
@@ -110,6 +111,7 @@ messages! {
     UnfitQuarantined "it is quarantined after repeated losses; to release it: clusterctl node uncordon"
     UnfitDraining "it is being drained"
     UnfitLeaving "it is leaving the cluster"
+    UnfitCordoned "it is cordoned; to return it to service: clusterctl node uncordon"
     UnfitDrained "it is drained; to return it to service: clusterctl node uncordon"
     OffMigrationNetworks(networks) "it has no address on the migration networks ({networks})"
     BuiltInNeedsKvm "it has no /dev/kvm, which the built-in VMM needs"

@@ -113,7 +113,7 @@ targets! {
     EventsRequest, WhyRequest => |it| Target::Object(&it.object);
 
     NodeCheckRequest, NodeConfirmOffRequest, NodeRemoveRequest, NodeRenameRequest, NodeDrainRequest,
-    NodeDrainStatusRequest, NodeUncordonRequest, NodeLabelRequest, NodeDrainRemoteRequest
+    NodeDrainStatusRequest, NodeCordonRequest, NodeUncordonRequest, NodeLabelRequest, NodeDrainRemoteRequest
         => |it| Target::Shared("node", &it.node);
     NodeAddRequest => |it| Target::Shared("node", &it.name);
     VolumeAddRequest, VolumeCheckRequest, VolumeSetRequest, VolumeRemoveRequest, VolumeFilesRequest

@@ -39,6 +39,7 @@ pub fn node(
         address: node.address.clone(),
         role: node.role.as_str().into(),
         state: state_in(state, node, suspect).into(),
+        cordoned: node.cordoned,
         links: Vec::new(),
         leader: leader == Some(node.id),
         vms: u32::try_from(state.owned_by(node.id).count()).unwrap_or(u32::MAX),
@@ -99,6 +100,7 @@ pub fn node_state(node: &Node, suspect: bool) -> NodeState {
         (Liveness::Up, MaintenanceState::Draining) => NodeState::Draining,
         (Liveness::Up, MaintenanceState::Drained) => NodeState::Drained,
         (Liveness::Up, MaintenanceState::Leaving) => NodeState::Leaving,
+        (Liveness::Up, MaintenanceState::Active) if node.cordoned => NodeState::Cordoned,
         (Liveness::Up, MaintenanceState::Active) => NodeState::Up,
     }
 }

@@ -72,6 +72,7 @@ pub fn routes() -> Vec<Route> {
         get("/v1/nodes/{node}/drain", "NodeDrainStatus"),
         post("/v1/nodes/{node}/drain", "NodeDrain"),
         post("/v1/nodes/{node}/drain-remote", "NodeDrainRemote"),
+        post("/v1/nodes/{node}/cordon", "NodeCordon"),
         post("/v1/nodes/{node}/uncordon", "NodeUncordon"),
         post("/v1/nodes/{node}/confirm-off", "NodeConfirmOff"),
         post("/v1/nodes/{node}/rename", "NodeRename"),

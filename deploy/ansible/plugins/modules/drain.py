@@ -158,7 +158,7 @@ class DrainTask:
         node = self.task.poll(self.node_path, until_back if self.waits else lambda _: None)
         if node["state"] == "leaving":
             raise BatonError(f"{self.node} is being removed; to cancel: clusterctl uncordon {self.node}", "E-LEAVING")
-        if status["state"] != "not-draining" or node["state"] == "quarantined":
+        if status["state"] != "not-draining" or node["state"] in ("cordoned", "quarantined"):
             if not self.task.check_mode:
                 request = {"failback": self.task.options["failback"]}
                 reply = self.task.client.change("POST", f"{self.node_path}/uncordon", request)

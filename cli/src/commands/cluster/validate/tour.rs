@@ -172,9 +172,16 @@ async fn eligible_hosts<'p>(
                 "the node has no volume for the test VM's disk",
                 "add one (clusterctl volume add), or choose another --volume",
             ),
-            (NodeState::Draining | NodeState::Drained | NodeState::Quarantined, _) => skipped(
-                &format!("return it to service: clusterctl uncordon {}", node.name),
-            ),
+            (
+                NodeState::Cordoned
+                | NodeState::Draining
+                | NodeState::Drained
+                | NodeState::Quarantined,
+                _,
+            ) => skipped(&format!(
+                "return it to service: clusterctl uncordon {}",
+                node.name
+            )),
             _ => skipped("run the validation again when the node is up"),
         };
         report.add(&node.name, finding);

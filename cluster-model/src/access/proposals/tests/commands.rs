@@ -543,6 +543,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             with_storage: false,
             deadline: None,
         }),
+        Command::Scheduling(SchedulingCommand::Cordon { node }),
         Command::Scheduling(SchedulingCommand::SetLabels {
             node,
             set: [("rack".into(), "a".into())].into(),

@@ -69,6 +69,7 @@ impl Subject {
             | Command::RenameNode { node, .. }
             | Command::StartDrain { node, .. }
             | Command::Uncordon { node, .. }
+            | Command::Scheduling(SchedulingCommand::Cordon { node })
             | Command::Scheduling(SchedulingCommand::SetLabels { node, .. }) => {
                 Subject::Node(*node)
             }
@@ -328,6 +329,9 @@ impl ClusterState {
         it.show("role", node.role);
         it.show("address", &node.address);
         it.show("maintenance", node.duty);
+        if node.cordoned {
+            it.show("cordoned", true);
+        }
         it.show("labels", self.scheduling.labels_of(id));
     }
 

@@ -238,3 +238,16 @@ fn node_cannot_end_an_administrators_drain() {
         assert_ne!(world.state.nodes[&learner].duty, MaintenanceState::Active);
     }
 }
+
+#[test]
+fn a_learner_cannot_end_its_cordon() {
+    let (mut world, learner, vm) = stopped();
+    world.done(Command::Scheduling(SchedulingCommand::Cordon {
+        node: learner,
+    }));
+    assert!(can_start(&mut world, learner, vm));
+    world.done(step(learner, HostStep::Drain));
+    world.done(step(learner, HostStep::Uncordon));
+    assert!(!world.state.accepts_vms(&world.state.nodes[&learner]));
+    assert!(world.state.failbacks.is_empty());
+}
