@@ -210,6 +210,7 @@ fn views(listing: &Listing, verdicts: &[Verdict]) -> Vec<VmBackupView> {
         .map(|(index, backup)| VmBackupView {
             name: backup.name.clone(),
             vm: backup.vm.clone(),
+            vm_uuid: backup.spec["uuid"].as_str().unwrap_or_default().to_owned(),
             taken_at_ms: backup.taken_at_ms(),
             full: backup.is_full(),
             file_bytes: backup.file_bytes(),

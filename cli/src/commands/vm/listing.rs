@@ -30,8 +30,8 @@ pub(crate) struct ListArgs {
     state: Vec<VmState>,
     /// Show these comma-separated columns of the table. Default: all but the last three.
     ///
-    /// `addresses` come from the guest agent. `last-backup` is the time of the newest intact backup with the VM's name on
-    /// any volume, even that of a deleted VM with the same name. JSON and YAML ignore this option.
+    /// `addresses` come from the guest agent. `last-backup` is the time of the VM's newest intact backup on any
+    /// volume. JSON and YAML ignore this option.
     #[arg(long, value_delimiter = ',', ignore_case = true)]
     columns: Vec<Column>,
 }
@@ -53,8 +53,9 @@ enum Column {
     LastBackup,
 }
 
-/// The time of each VM's newest backup, in milliseconds since the Unix epoch.
-type LastBackups = BTreeMap<String, u64>;
+/// The time of each VM's newest backup, in milliseconds since the Unix epoch, by name and UUID. The UUID is empty
+/// for backups that do not record it.
+type LastBackups = BTreeMap<(String, String), u64>;
 
 pub(crate) async fn run(c: &Context, args: ListArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
@@ -125,11 +126,11 @@ impl Column {
             Column::Priority => vm.priority.to_string(),
             Column::Addresses => vm.addresses.join(","),
             Column::Tags => tags_of(vm).join(","),
-            Column::LastBackup => backups
-                .get(&vm.name)
-                .copied()
-                .map(output::utc)
-                .unwrap_or_default(),
+            Column::LastBackup => {
+                let uuid = vm.spec.as_ref().map_or("", |spec| spec.uuid());
+                let of = |uuid: &str| backups.get(&(vm.name.clone(), uuid.to_owned())).copied();
+                of(uuid).max(of("")).map(output::utc).unwrap_or_default()
+            }
         }
     }
 }
@@ -156,7 +157,7 @@ fn newest(backups: Vec<VmBackupView>) -> LastBackups {
     // A backup that is dated in the future has a warning, and would hide that later backups are missing.
     let is_sound = |it: &VmBackupView| it.problem.is_empty() && it.warning.is_empty();
     for backup in backups.into_iter().filter(is_sound) {
-        let at_ms = newest.entry(backup.vm).or_default();
+        let at_ms = newest.entry((backup.vm, backup.vm_uuid)).or_default();
         *at_ms = backup.taken_at_ms.max(*at_ms);
     }
     newest
@@ -177,6 +178,7 @@ mod tests {
             addresses: vec!["10.0.0.5".into(), "fd00::5".into()],
             spec: Some(VmSpec {
                 tags: vec!["prod".into(), "shop".into()],
+                uuid: Some("own".into()),
                 ..VmSpec::default()
             }),
             ..VmView::default()
@@ -211,7 +213,14 @@ mod tests {
             ..VmBackupView::default()
         };
         let backups = newest(vec![
-            backup("web", 2_000, ""),
+            VmBackupView {
+                vm_uuid: "own".into(),
+                ..backup("web", 2_000, "")
+            },
+            VmBackupView {
+                vm_uuid: "of a deleted VM".into(),
+                ..backup("web", 6_000, "")
+            },
             backup("web", 1_000, ""),
             backup("web", 3_000, "a file is missing"),
             backup("db", 4_000, ""),

@@ -44,6 +44,7 @@ fn views(
     let readable = visible.map(|(backup, verdict)| VmBackupView {
         name: backup.name.clone(),
         vm: backup.vm.clone(),
+        vm_uuid: backup.spec["uuid"].as_str().unwrap_or_default().to_owned(),
         taken_at_ms: backup.taken_at_ms(),
         full: backup.is_full(),
         file_bytes: backup.file_bytes(),
