@@ -43,7 +43,7 @@ impl Writer {
         ((self.memory_mib << 20) - SPARE_BYTES).min(END_MAX_BYTES)
     }
 
-    /// Builds the guest and returns its path. Needs a C compiler, and KVM to calibrate a nonzero dirty rate.
+    /// Builds the guest and returns its path. Needs a C compiler.
     pub fn build(&self, folder: &Path, under: Hypervisor) -> anyhow::Result<PathBuf> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guests/writer/writer.S");
         let (object, program) = match under {
@@ -89,8 +89,11 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Guests see the host's TSC rate, under KVM and TCG. Linux on x86 reports twice that rate as BogoMIPS.
 fn tsc_hz() -> anyhow::Result<u64> {
-    let vm = kvm_ioctls::Kvm::new()?.create_vm()?;
-    let khz = vm.create_vcpu(0)?.get_tsc_khz()?;
-    Ok(u64::from(khz) * 1_000)
+    let info = std::fs::read_to_string("/proc/cpuinfo")?;
+    let line = info.lines().find(|line| line.starts_with("bogomips"));
+    let value = line.and_then(|line| line.split_whitespace().next_back());
+    let bogomips: f64 = value.context("/proc/cpuinfo has no BogoMIPS")?.parse()?;
+    Ok((bogomips * 500_000.0) as u64)
 }

@@ -34,7 +34,13 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
     let tests: Vec<&Test> = tests.iter().filter(|test| suite.tasks_run(test)).collect();
     let variables = match suite.name {
         // The emulated host cannot build anything.
-        "emulated-kvm" => vec![("BATON_LINUX_GUEST", guest::folder()?.display().to_string())],
+        "emulated-kvm" => {
+            let old_qemu = guest::pc::OLD_QEMU.folder(&guest::cache())?;
+            vec![
+                ("BATON_LINUX_GUEST", guest::folder()?.display().to_string()),
+                ("BATON_OLD_QEMU", old_qemu.display().to_string()),
+            ]
+        }
         "emulated-kernel-tls" => vec![
             ("EMULATED_SUITE", KERNEL_TLS_SUITE.into()),
             ("EMULATED_MODULES", "tls aesni-intel".into()),
@@ -65,6 +71,8 @@ fn run_host(tests: &[&Test], variables: &[(&str, String)]) -> anyhow::Result<()>
         .args(["bash", "-c", &script(&programs, tests)])
         .env("BATON_PROGRAMS", programs)
         .env("BATON_TEST_ALL", "1")
+        // The larger samples would take hours.
+        .env_remove("BATON_TIER")
         .envs(variables.iter().cloned());
     println!("running {} tests in an emulated host", tests.len());
     let (mut transcript, mut output) = (Transcript::default(), Vec::new());

@@ -147,7 +147,7 @@ fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
 
 fn run_tasks(suite: &Suite, seed: u32, transcript: &mut Transcript) -> anyhow::Result<()> {
     let began = Instant::now();
-    let tests = (!suite.tests.is_empty()).then(|| format!("test --suite {}", suite.name));
+    let tests = suite.test_task(build::kvm().is_ok());
     let tasks = suite
         .tasks
         .iter()

@@ -5,7 +5,7 @@ mod table;
 use anyhow::{Context, ensure};
 
 pub use self::table::{ALONE, QUICK, SUITES};
-use self::table::{NOT_TESTS, RENAMED};
+use self::table::{NEED_KVM, NOT_TESTS, RENAMED};
 use crate::test::compiled::Test;
 
 /// When a suite runs.
@@ -53,6 +53,14 @@ impl Suite {
     /// Whether one of the suite's tasks runs the test.
     pub fn tasks_run(&self, test: &Test) -> bool {
         self.may_run(test) && matches(self.task_tests, &test.name)
+    }
+
+    /// The xtask command line that runs the suite's tests, if it has any.
+    pub fn test_task(&self, has_kvm: bool) -> Option<String> {
+        if self.tests == NEED_KVM && !has_kvm {
+            return Some("emulated kvm".into());
+        }
+        (!self.tests.is_empty()).then(|| format!("test --suite {}", self.name))
     }
 
     fn may_run(&self, test: &Test) -> bool {
@@ -213,6 +221,15 @@ mod tests {
                 let parsed = crate::Args::command().try_get_matches_from(task.split(' '));
                 assert!(parsed.is_ok(), "{task}: {parsed:?}");
             }
+        }
+    }
+
+    #[test]
+    fn required_suites_run_without_kvm() {
+        for suite in SUITES.iter().filter(|suite| suite.tier == Tier::Required) {
+            let needs_kvm = NEED_KVM.iter().any(|name| matches(suite.tests, name));
+            let is_emulated = suite.test_task(false) != suite.test_task(true);
+            assert_eq!(needs_kvm, is_emulated, "{}", suite.name);
         }
     }
 

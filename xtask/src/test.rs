@@ -234,7 +234,7 @@ fn print_summary(outcomes: &[(&Test, Outcome)], took: Duration) {
     let (for_kvm, others) = skipped.into_iter().partition(|line| line.contains(KVM));
     for (title, lines) in [
         (
-            "Skipped; without /dev/kvm, run these as root on Debian with: .ci/long emulated-kvm",
+            "Skipped; without /dev/kvm, run these as root on Debian with: .ci/long kvm",
             for_kvm,
         ),
         (

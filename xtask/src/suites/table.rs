@@ -94,6 +94,22 @@ const CLUSTER: Suite = Suite {
     )
 };
 
+/// The tests that are skipped without /dev/kvm.
+pub const NEED_KVM: Patterns = &[
+    "tests/tests/cluster::linux_guest",
+    "tests/tests/cluster::network",
+    "!tests/tests/cluster::network::ipv6_cluster_uses_its_migration_networks",
+    "tests/tests/field::qemu::cpus::host_that_loses_kvm_loses_its_vm",
+    "tests/tests/field::qemu::hardware::under_kvm_a_guest_with_256_vcpus_migrates",
+    "tests/tests/field::qemu::hosts::migration_to_an_older_qemu_is_refused",
+    "tests/tests/field::qemu::kvmclock",
+    "vmm/tests/monitor::confinement",
+    "vmm/tests/monitor::guest",
+    "vmm/tests/monitor::linux::linux_boots_and_migrates",
+    "vmm/tests/monitor::machine",
+    "vmm/tests/monitor::storage::rekey_during_drain_prevents_quiet",
+];
+
 /// Tests that must not run beside others.
 pub const ALONE: Patterns = &[
     "tests/tests/cluster::linux_guest",
@@ -238,7 +254,7 @@ pub const SUITES: &[Suite] = &[
             "!tests/tests/cluster::cutover_failures",
             "!tests/tests/cluster::linux_guest",
             "!tests/tests/cluster::network",
-            "!tests/tests/cluster::smp",
+            "tests/tests/cluster::network::ipv6_cluster_uses_its_migration_networks",
             "tests/tests/field",
             "!tests/tests/field::cloud_image",
             "!tests/tests/field::compat",
@@ -254,21 +270,20 @@ pub const SUITES: &[Suite] = &[
         ..required("field", "administrators' scenarios: outages, recovery, balancing, backups, snapshots, users, alerts and bad input")
     },
     Suite {
-        tests: &["tests/tests/field::qemu", "tests/tests/field::readme::tour_ends_with_a_shell_in_the_guest"],
-        ..required("qemu", "QEMU guests: transports, post-copy, hot-plugging, hot-adding, firmware, validation and the README's tour; needs KVM")
+        tests: &[
+            "tests/tests/field::qemu",
+            "!tests/tests/field::qemu::cpus::host_that_loses_kvm_loses_its_vm",
+            "!tests/tests/field::qemu::hardware::under_kvm_a_guest_with_256_vcpus_migrates",
+            "!tests/tests/field::qemu::hosts::migration_to_an_older_qemu_is_refused",
+            "!tests/tests/field::qemu::kvmclock",
+            "tests/tests/field::readme::tour_ends_with_a_shell_in_the_guest",
+        ],
+        ..required("qemu", "QEMU guests: transports, post-copy, hot-plugging, hot-adding, firmware, validation and the README's tour")
     },
     Suite {
-        tests: &[
-            "tests/tests/cluster::linux_guest",
-            "tests/tests/cluster::network",
-            "tests/tests/cluster::smp",
-            "vmm/tests/monitor",
-            "!vmm/tests/monitor::linux::linux_with_two_processors_migrates",
-            "!vmm/tests/monitor::taps::tap_is_isolated_in_its_vlan",
-            "!vmm/tests/monitor::taps::trunk_carries_only_its_vlans",
-        ],
-        tasks: &["guest linux"],
-        ..required("kvm", "the built-in VMM under KVM, alone and in clusters, with Linux and open TCP connections; needs KVM")
+        tests: NEED_KVM,
+        tasks: &["guest linux", "guest qemu-7.2"],
+        ..required("kvm", "the built-in VMM and QEMU under KVM, with Linux and open TCP connections; in emulated hosts without /dev/kvm")
     },
     Suite {
         tests: &["tests/tests/field::network_faults"],
@@ -346,18 +361,7 @@ pub const SUITES: &[Suite] = &[
     tasks("acceptance-kvm", &["acceptance --kvm"], "a Linux guest under nested KVM and vhost-net"),
     tasks("packages", &["package --dev --check", "install-from-git"], "all package formats, and the demo after `cargo install --git`"),
     tasks("rdma", &["rdma"], "migration over Soft-RoCE in an emulated host; builds its tests with the `rdma` feature"),
-    Suite {
-        task_tests: &[
-            "tests/tests/cluster::linux_guest",
-            "tests/tests/cluster::network",
-            "!tests/tests/cluster::network::tcp_survives_round_trips_between_clusters",
-            "vmm/tests/monitor::guest",
-            "vmm/tests/monitor::linux",
-            "!vmm/tests/monitor::linux::linux_with_two_processors_migrates",
-            "vmm/tests/monitor::machine",
-        ],
-        ..tasks("emulated-kvm", &["emulated kvm"], "the built-in VMM's tests that need KVM, in emulated hosts")
-    },
+    Suite { task_tests: NEED_KVM, ..tasks("emulated-kvm", &["emulated kvm"], "the tests of `kvm` in emulated hosts, even with /dev/kvm") },
     Suite {
         task_tests: &[
             "vmm/tests/monitor::channels",

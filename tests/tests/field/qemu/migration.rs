@@ -232,9 +232,6 @@ async fn writing(writer: Writer) -> anyhow::Result<TestCluster> {
 #[ignore = "takes minutes: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_guest_converges_beyond_the_timeout() -> anyhow::Result<()> {
-    if !tests::kvm_or_skip("qemu_scale_model") {
-        return Ok(());
-    }
     // A pass takes 110 s, as 256 GiB do at 20 Gbit/s. The next ones take more than 150 s together.
     let writer = Writer {
         memory_mib: 360,
