@@ -1,6 +1,6 @@
 //! Names each safety mechanism, so that a test can disable one and observe the damage.
 //!
-//! Production code uses only [`Safeguards::ALL`], which `tests/sources/safeguards.rs` checks. Each mutant in the
+//! Production code uses only [`Safeguards::ALL`], which `xtask/src/sources/safeguards.rs` checks. Each mutant in the
 //! simulation is the production code with one safeguard disabled.
 
 /// A safety mechanism that a test can disable.

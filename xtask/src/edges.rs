@@ -3,30 +3,12 @@
 //!
 //! Each rule has an allowlist. An unlisted use is an error, and so is an unused entry.
 
-use std::fs;
-use std::path::Path;
+use anyhow::bail;
 
-use anyhow::{Context, bail, ensure};
+use crate::sources::{self, code, is_test};
 
-use crate::build;
-
-/// The checked source directories. `cli` is exempt, because all of it is a boundary.
-const DAEMONS: [&str; 14] = [
-    "cluster-model/src",
-    "migration-core/src",
-    "migration-core/rdma/src",
-    "monitor-core/src",
-    "storage-broker/src",
-    "storage-broker/disk/src",
-    "storage-broker/lun-server/src",
-    "storage-broker/nbd/src",
-    "storage-broker/nfs-server/src",
-    "storage-broker/rbd/src",
-    "storage-broker/smb/src",
-    "vmm/src",
-    "clusterd/raft/src",
-    "clusterd/src",
-];
+/// The crates that are boundaries as a whole, and may use generated types anywhere.
+const BOUNDARY_CRATES: [&str; 3] = ["cli/src/", "clusterd/web/src/", "proto/src/"];
 
 /// Modules of `proto` that are generated.
 const GENERATED: [&str; 4] = ["admin", "broker", "monitor", "peer"];
@@ -180,6 +162,8 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/smb/src/socket.rs",    // to SMB and Kerberos servers
             "vmm/src/passed_files.rs",             // passes a monitor its taps
             "vmm/src/tap/relay.rs",                // to the NAT network of a local cluster
+            "clusterd/web/src/download.rs",        // to image servers
+            "cli/src/",                            // a client
         ],
     },
     Confined {
@@ -202,27 +186,22 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/src/export/listener.rs", // NBD
             "storage-broker/src/relay.rs",   // redirected storage I/O
             "vmm/src/qemu_process/sockets.rs", // QEMU's multifd channels, inside its sandbox
+            "cli/src/",                      // local clusters and the screen proxy
         ],
     },
 ];
 
 /// Checks all rules.
 pub fn run() -> anyhow::Result<()> {
-    let mut sources = Vec::new();
-    for directory in DAEMONS.into_iter().chain(["proto/src"]) {
-        read(Path::new(directory), &mut sources)?;
-    }
-    ensure!(
-        sources.len() > 150,
-        "only {} sources were found",
-        sources.len()
-    );
+    let files = sources::production()?.into_iter();
+    let files = files.filter(|(path, _)| !is_test(path));
+    let sources = Vec::from_iter(files.map(|(path, text)| (path, code(&text))));
     let doing = |does: &dyn Fn(&str) -> bool| -> Vec<&str> {
         let found = sources.iter().filter(|(_, text)| does(text));
         found.map(|(path, _)| path.as_str()).collect()
     };
     let mut naming = doing(&names_generated);
-    naming.retain(|path| !path.starts_with("proto/"));
+    naming.retain(|path| !BOUNDARY_CRATES.iter().any(|it| path.starts_with(it)));
     let mut wrong = compare(
         &naming,
         &[EDGES, GENERATED_INSIDE].concat(),
@@ -263,84 +242,20 @@ fn compare(found: &[&str], known: &[&str], does: &str) -> Vec<String> {
 
 /// Reports tests that print a skip message without the macro, whose format the test runner counts.
 fn skips() -> anyhow::Result<Vec<String>> {
-    // Split, so that this file does not match.
-    let printed = concat!("\"SKIP", "PED");
-    let mut sources = Vec::new();
-    for directory in DAEMONS.into_iter().chain([
-        "cli/src",
-        "tests",
-        "vmm/tests",
-        "clusterd/tests",
-        "storage-broker/tests",
-        "migration-core/tests",
-        "cluster-model/tests",
-    ]) {
-        read_all(Path::new(directory), &mut sources)?;
-    }
-    let by_hand = sources
-        .into_iter()
-        .filter(|(_, text)| text.contains(printed));
+    let mut files = sources::read(sources::production_crates().chain(["tests"]))?;
+    // This file defines the macro.
+    files.remove("proto/host-util/src/testing.rs");
+    let by_hand = files.iter().filter(|(_, text)| text.contains("\"SKIPPED"));
     Ok(by_hand
         .map(|(path, _)| format!("{path} prints its own skip message; use `host_util::skip!`"))
         .collect())
 }
 
-/// Collects the paths and production code of the sources in a directory.
-pub fn read(directory: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
-    let mut all = Vec::new();
-    read_all(directory, &mut all)?;
-    sources.extend(
-        all.into_iter()
-            .filter(|(path, _)| !path.ends_with("/tests.rs") && !path.contains("/tests/"))
-            .map(|(path, text)| (path, product(&text))),
-    );
-    Ok(())
-}
-
-fn read_all(directory: &Path, sources: &mut Vec<(String, String)>) -> anyhow::Result<()> {
-    let absolute = build::root().join(directory);
-    let entries =
-        fs::read_dir(&absolute).with_context(|| format!("cannot read {}", absolute.display()))?;
-    for entry in entries {
-        let entry = entry?;
-        let path = directory.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            read_all(&path, sources)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = fs::read_to_string(entry.path())?;
-            sources.push((path.display().to_string(), text));
-        }
-    }
-    Ok(())
-}
-
-/// Strips comments and the trailing inline test module. Declarations of test files may appear anywhere.
-fn product(text: &str) -> String {
-    let is_inline = |rest: &str| {
-        let head = rest.split(['{', ';']).next().unwrap_or_default();
-        rest[head.len()..].starts_with('{')
-    };
-    let mark = "#[cfg(test)]\nmod ";
-    let inline = text
-        .match_indices(mark)
-        .find(|(at, _)| is_inline(&text[at + mark.len()..]));
-    let code = &text[..inline.map_or(text.len(), |(at, _)| at)];
-    let lines = code
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
 /// Whether the text names a generated module such as `proto::admin`, also inside an import group.
 fn names_generated(text: &str) -> bool {
     let is_generated = |path: &str| {
-        let first = path.trim().split("::").next().unwrap_or_default();
-        GENERATED.contains(
-            &first
-                .split(|c: char| !c.is_alphanumeric() && c != '_')
-                .next()
-                .unwrap_or_default(),
-        )
+        let first = sources::words(path).next();
+        first.is_some_and(|module| GENERATED.contains(&module))
     };
     text.match_indices("proto::").any(|(at, found)| {
         let whole = text[..at]
@@ -398,9 +313,9 @@ mod tests {
     #[test]
     fn tests_and_comments_are_ignored() {
         let text = "//! proto::admin\nfn a() {}\n    // proto::peer\n#[cfg(test)]\nmod tests {\n use proto::admin;\n}\n";
-        assert_eq!(product(text), "fn a() {}");
-        let text = "#[cfg(test)]\nmod tests;\nuse proto::admin;\n#[cfg(test)]\nmod more {\n}\n";
-        assert!(names_generated(&product(text)));
+        assert_eq!(code(text), "fn a() {}");
+        let text = "#[cfg(test)]\nmod tests;\nuse proto::admin;\n#[cfg(test)]\nmod tests {\n}\n";
+        assert!(names_generated(&code(text)));
     }
 
     #[test]

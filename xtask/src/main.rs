@@ -18,6 +18,7 @@ mod san;
 mod sim;
 mod sizes;
 mod slowness;
+mod sources;
 mod suites;
 mod terraform;
 mod test;

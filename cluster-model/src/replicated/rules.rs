@@ -2,7 +2,7 @@
 //!
 //! Their results are part of the replicated state, so every change must be gated on the cluster's level. The
 //! heuristics in [`crate::scheduling`] only propose commands and can change freely. They may call these rules, but
-//! never the reverse, which `tests/sources/replay.rs` checks.
+//! never the reverse, which `xtask/src/sources/replay.rs` checks.
 
 pub(crate) mod affinity;
 pub(crate) mod cpu_features;

@@ -413,5 +413,5 @@ fn implementations<'a>(items: impl Iterator<Item = Syntax<'a>>) -> Vec<Check> {
 }
 
 fn is_nameable(source: &str) -> bool {
-    super::visibility::words(source).all(|word| word != UNNAMEABLE)
+    crate::sources::words(source).all(|word| word != UNNAMEABLE)
 }

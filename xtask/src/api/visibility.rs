@@ -3,17 +3,17 @@
 //! This compares names in the source text, so it misses an item whose name also means something else. It ignores types,
 //! because a public signature can need a type that no other crate names.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::libraries::Libraries;
+use crate::sources::{self, words};
 
 /// Lists the names that the libraries declare as `pub`, one per line.
 pub fn record(libraries: &Libraries) -> anyhow::Result<String> {
     let mut names = BTreeSet::new();
     for product in &libraries.products {
-        for source in sources(&product.sources)?.values() {
+        for source in sources::files(&product.sources)?.values() {
             names.extend(
                 source
                     .lines()
@@ -28,7 +28,8 @@ pub fn record(libraries: &Libraries) -> anyhow::Result<String> {
 /// Reports each `pub` name that is neither among the `released` ones nor mentioned outside its library.
 pub fn check(root: &Path, libraries: &Libraries, released: &str) -> anyhow::Result<Vec<String>> {
     let released = BTreeSet::from_iter(released.lines());
-    let files = sources(root)?;
+    let mut files = sources::files(root)?;
+    files.retain(|file, _| !file.starts_with(root.join("tests/releases")));
     let mut problems = Vec::new();
     for product in &libraries.products {
         let main = product.sources.join("main.rs");
@@ -60,28 +61,4 @@ fn declared(line: &str) -> Option<&str> {
     let mut words = words(line.trim_start().strip_prefix("pub ")?);
     words.next().filter(|word| is_keyword(word))?;
     words.find(|word| !is_keyword(word))
-}
-
-/// Splits source code into identifiers and keywords.
-pub fn words(source: &str) -> impl Iterator<Item = &str> {
-    let parts = source.split(|c: char| !c.is_alphanumeric() && c != '_');
-    parts.filter(|word| !word.is_empty())
-}
-
-/// Reads the Rust files below a directory, without build output and release fixtures.
-fn sources(directory: &Path) -> anyhow::Result<BTreeMap<PathBuf, String>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let path = entry.path();
-        let is_skipped = [".git", "target", "node_modules", "tests/releases"]
-            .iter()
-            .any(|it| path.ends_with(it));
-        if entry.file_type()?.is_dir() && !is_skipped {
-            files.extend(sources(&path)?);
-        } else if path.extension().is_some_and(|it| it == "rs") {
-            files.insert(path.clone(), fs::read_to_string(path)?);
-        }
-    }
-    Ok(files)
 }

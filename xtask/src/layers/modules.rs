@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::imports::{self, Module};
-use crate::{build, edges};
+use crate::sources;
 
 /// Returns the violations in a source directory, which is relative to the workspace.
 pub fn check(directory: &Path) -> anyhow::Result<Vec<String>> {
-    let mut sources = Vec::new();
-    edges::read(directory, &mut sources)?;
+    let mut files = sources::read([directory])?;
+    files.retain(|path, _| !sources::is_test(path));
     let (mut code, mut orders) = (BTreeMap::new(), BTreeMap::new());
-    for (path, text) in sources {
+    for (path, text) in files {
         let file = Path::new(&path).strip_prefix(directory)?.with_extension("");
         let module = module_of(&file.to_string_lossy());
-        let order = listed(&std::fs::read_to_string(build::root().join(&path))?);
+        let order = listed(&text);
         if module.is_empty() || !order.is_empty() {
             orders.insert(module.clone(), order);
         }
-        code.insert(module, text);
+        code.insert(module, sources::code(&text));
     }
     let violations = violations(&code, &orders).into_iter();
     Ok(violations
@@ -110,10 +110,8 @@ fn violations(
 fn is_former_path(code: &BTreeMap<Module, String>, target: &Module, path: &str) -> bool {
     let name = path.split("::").next().unwrap_or_default();
     let mentions = |file| {
-        code.get(&module_of(file)).is_some_and(|text| {
-            text.split(|c: char| !c.is_alphanumeric() && c != '_')
-                .any(|word| word == name)
-        })
+        code.get(&module_of(file))
+            .is_some_and(|text| sources::words(text).any(|word| word == name))
     };
     *target == ["compat"] || (target.is_empty() && mentions("compat") && !mentions("lib"))
 }

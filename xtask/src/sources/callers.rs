@@ -1,24 +1,7 @@
 //! Checks that every public function of the model has a production caller. A rule that only tests call suggests that
 //! production runs a duplicate.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
-/// The production sources, which exclude tests, the simulation and fuzzing.
-const PRODUCTION: &[&str] = &[
-    "cluster-model/src",
-    "clusterd/raft/src",
-    "clusterd/src",
-    "storage-broker/src",
-    "storage-broker/disk/src",
-    "storage-broker/lun-server/src",
-    "storage-broker/nbd/src",
-    "storage-broker/nfs-server/src",
-    "monitor-core/src",
-    "vmm/src",
-    "cli/src",
-    "proto/src",
-];
+use super::{Sources, is_test};
 
 /// Decisions without a caller in production, and why each may stay.
 const EXCEPTIONS: &[(&str, &str)] = &[
@@ -48,30 +31,27 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ),
 ];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a folder of sources") {
-        let path = entry.expect("an entry").path();
-        let name = path.file_name().and_then(|name| name.to_str());
-        if path.is_dir() {
-            if name != Some("tests") {
-                sources(&path, found);
-            }
-        } else if path.extension().is_some_and(|extension| extension == "rs")
-            && !matches!(name, Some("tests.rs" | "testing.rs" | "compat.rs"))
-        {
-            found.push(path);
-        }
-    }
+/// The production code of the model and its dependents. In any other crate, an equal name is a different function.
+fn production() -> Sources {
+    let users = super::production_crates().filter(|member| {
+        let manifest = crate::build::root().join(member).join("Cargo.toml");
+        let manifest = std::fs::read_to_string(manifest).unwrap();
+        let mut lines = manifest
+            .lines()
+            .take_while(|it| *it != "[dev-dependencies]");
+        lines.any(|line| line.contains("cluster-model"))
+    });
+    let mut files = super::read(users.map(|member| format!("{member}/src"))).unwrap();
+    files.retain(|path, _| {
+        !is_test(path) && !path.ends_with("/testing.rs") && !path.ends_with("/compat.rs")
+    });
+    files.values_mut().for_each(|text| *text = code(text));
+    files
 }
 
 /// Strips trailing tests, comments and attributes from a source file.
 fn code(text: &str) -> String {
-    let tests = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
-    text[..tests]
+    super::without_tests(text)
         // A hidden function only keeps a released name alive.
         .replace("#[doc(hidden)]\npub fn ", "fn ")
         .lines()
@@ -113,32 +93,24 @@ fn calls(code: &str, function: &str) -> bool {
 
 #[test]
 fn public_functions_have_production_callers() {
-    let mut found = Vec::new();
-    for folder in PRODUCTION {
-        sources(&root().join(folder), &mut found);
-    }
-    let production: Vec<String> = found
+    let production = production();
+    let model = production
         .iter()
-        .map(|path| code(&fs::read_to_string(path).expect("a source")))
-        .collect();
-    let mut model = Vec::new();
-    sources(&root().join("cluster-model/src"), &mut model);
+        .filter(|(path, _)| path.starts_with("cluster-model/"));
     let mut excepted = EXCEPTIONS.to_vec();
     let (mut decisions, mut complaints) = (0, Vec::new());
-    for path in model {
-        let text = fs::read_to_string(&path).expect("a source");
-        for function in public_functions(&code(&text)) {
+    for (path, text) in model {
+        for function in public_functions(text) {
             decisions += 1;
             let place = excepted.iter().position(|(name, _)| *name == function);
-            let called = production.iter().any(|code| calls(code, &function));
+            let called = production.values().any(|code| calls(code, &function));
             match (called, place.map(|place| excepted.remove(place))) {
                 (true, None) | (false, Some(_)) => {}
                 (true, Some(_)) => complaints.push(format!(
                     "{function} has a caller: take it off the list of exceptions"
                 )),
                 (false, None) => complaints.push(format!(
-                    "{}: {function} has no caller in production: delete it, or have it called where its twin runs",
-                    path.display()
+                    "{path}: {function} has no caller in production: delete it, or have it called where its twin runs"
                 )),
             }
         }

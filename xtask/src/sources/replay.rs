@@ -4,7 +4,6 @@
 //! alias, and a heuristic may implement methods and traits only for its own types.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 /// The modules that only propose commands. They may use each other.
 const HEURISTICS: &[&str] = &[
@@ -61,12 +60,9 @@ fn expand(tree: &str) -> Vec<String> {
 
 impl Module {
     fn new(path: &str, source: &str) -> Module {
-        let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        let lines = source.lines().map(str::trim);
-        let lines: Vec<&str> = lines.filter(|line| !line.starts_with("//")).collect();
         Module {
             path: path.to_owned(),
-            code: lines.join("\n"),
+            code: Vec::from_iter(super::code(source).lines().map(str::trim)).join("\n"),
         }
     }
 
@@ -187,8 +183,8 @@ fn violations(modules: &[Module]) -> Vec<String> {
 
 /// The modules of the model, without its tests.
 fn modules() -> Vec<Module> {
-    let module = |file: std::path::PathBuf| {
-        let name = file.to_str()?.rsplit_once("/src/")?.1.strip_suffix(".rs")?;
+    let module = |(file, text): (String, String)| {
+        let name = file.rsplit_once("/src/")?.1.strip_suffix(".rs")?;
         let path = match name {
             // The root re-exports all of `compat`.
             "lib" | "compat" => "crate".to_owned(),
@@ -197,12 +193,9 @@ fn modules() -> Vec<Module> {
         let is_test = name
             .split('/')
             .any(|part| matches!(part, "tests" | "testing"));
-        (!is_test).then(|| Module::new(&path, &fs::read_to_string(&file).unwrap()))
+        (!is_test).then(|| Module::new(&path, &text))
     };
-    super::sources_of_the_model()
-        .into_iter()
-        .filter_map(module)
-        .collect()
+    super::model().into_iter().filter_map(module).collect()
 }
 
 #[test]
@@ -243,8 +236,8 @@ fn paths_aliases_and_methods_are_detected() {
         let root = Module::new(
             "crate",
             concat!(
-                include_str!("../../src/lib.rs"),
-                include_str!("../../src/compat.rs")
+                include_str!("../../../cluster-model/src/lib.rs"),
+                include_str!("../../../cluster-model/src/compat.rs")
             ),
         );
         let found = violations(&[root, Module::new(path, source)]);

@@ -1,7 +1,5 @@
 //! Checks that the code of `apply` contains no sentence, which would be stored and could never be improved.
 
-use std::path::PathBuf;
-
 /// The sources that produce stored text.
 const CHECKED: &[&str] = &["src/replicated/"];
 
@@ -38,7 +36,7 @@ const NOT_STORED: &[&str] = &[
 
 /// The string literals with a space and a word outside their placeholders.
 fn phrases(source: &str) -> Vec<String> {
-    let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let source = super::without_tests(source);
     let mut found = Vec::new();
     for (number, line) in (1..).zip(source.replace("'\"'", "").lines()) {
         if line.trim_start().starts_with("//")
@@ -62,17 +60,9 @@ fn phrases(source: &str) -> Vec<String> {
 
 #[test]
 fn apply_takes_its_sentences_from_the_catalog() {
-    let is_checked = |file: &PathBuf| {
-        let file = file.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let is_in = |parts: &[&str]| {
-            parts
-                .iter()
-                .any(|part| file.to_string_lossy().contains(part))
-        };
-        is_in(CHECKED) && !is_in(EXEMPT)
-    };
-    let mut sources = super::sources_of_the_model();
-    sources.retain(is_checked);
+    let is_in = |file: &str, parts: &[&str]| parts.iter().any(|part| file.contains(part));
+    let mut sources = super::model();
+    sources.retain(|file, _| is_in(file, CHECKED) && !is_in(file, EXEMPT));
     assert!(sources.len() > 50);
     let found = super::complaints(sources, phrases).join("\n");
     assert!(
