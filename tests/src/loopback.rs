@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use memmap2::MmapMut;
 use migration_core::tls::{ExpectedSource, Identity, TlsAcceptor, TlsConnector};
 use migration_core::{
     Acceptor, Connector, Credentials, HostError, MachineSink, MachineSource, MemorySink,
@@ -19,9 +20,9 @@ use tokio::task::JoinSet;
 /// The engine never writes across a chunk of this size, so one lock per chunk is enough.
 const CHUNK: usize = 2 << 20;
 
-/// Simulated guest memory.
+/// Simulated guest memory. It bypasses the allocator, which would reuse resident pages.
 #[derive(Debug)]
-pub struct Memory(Vec<Mutex<Vec<u8>>>);
+pub struct Memory(Vec<Mutex<MmapMut>>);
 
 impl Memory {
     /// Allocates memory without zero pages. `mib` must be even.
@@ -40,7 +41,7 @@ impl Memory {
 
     /// Allocates memory that the kernel zeroes on first access, as on a destination.
     pub fn fresh(mib: usize) -> Arc<Memory> {
-        Memory::new(mib, |_| vec![0; CHUNK])
+        Memory::new(mib, |_| Vec::new())
     }
 
     /// Allocates memory that is already resident, as after the first round.
@@ -48,15 +49,21 @@ impl Memory {
         Memory::new(mib, |_| vec![1; CHUNK])
     }
 
+    /// Writes the bytes from `chunk` to the start of each chunk, and leaves the rest untouched.
     fn new(mib: usize, chunk: impl Fn(usize) -> Vec<u8>) -> Arc<Memory> {
-        Arc::new(Memory((0..mib / 2).map(chunk).map(Mutex::new).collect()))
+        let mapped = |bytes: Vec<u8>| {
+            let mut pages = MmapMut::map_anon(CHUNK).expect("enough memory");
+            pages[..bytes.len()].copy_from_slice(&bytes);
+            Mutex::new(pages)
+        };
+        Arc::new(Memory((0..mib / 2).map(chunk).map(mapped).collect()))
     }
 
     pub fn equals(&self, other: &Memory) -> bool {
         self.0.len() == other.0.len()
             && self.0.iter().zip(&other.0).all(|(ours, theirs)| {
                 match (ours.lock(), theirs.lock()) {
-                    (Ok(ours), Ok(theirs)) => *ours == *theirs,
+                    (Ok(ours), Ok(theirs)) => ours[..] == theirs[..],
                     _ => false,
                 }
             })

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use anyhow::Context;
 use clap::{Args, ValueEnum};
 
 use crate::build::{self, Profile};
@@ -62,43 +63,20 @@ enum Bench {
 }
 
 pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
-    let program = match args.name {
-        Bench::Migrate => "bench-migrate",
-        Bench::Failover => "bench-failover",
-        Bench::Network => "bench-network",
-        Bench::Guest => "bench-guest",
-        Bench::Backup => "bench-backup",
-        Bench::Import => "bench-import",
-        Bench::Clone => "bench-clone",
-        Bench::Remote => "bench-remote",
-        // `--only sign-in` needs no browser.
-        Bench::Api if args.args.iter().any(|it| it.ends_with("sign-in")) => "bench-api",
-        Bench::Api => crate::web::npm().map(|_| "bench-api")?,
-        Bench::Flood => "bench-flood",
-        Bench::Raft => return standalone("bench-raft", &args.args),
-        Bench::Tls => return standalone("bench-tls", &args.args),
-        Bench::Pack => return standalone("bench-pack", &args.args),
-        Bench::Plan => "bench-plan",
-        Bench::Nbd => return standalone("bench-nbd", &args.args),
-        Bench::Lun => return standalone("bench-lun", &args.args),
-        Bench::Smb => return sessions("smb", &args.args),
-        Bench::Rbd => return sessions("rbd", &args.args),
-        Bench::NfsTls => "bench-nfs-tls",
-        Bench::Storage => "bench-storage",
-    };
-    with_cluster(Profile::Release, program, &args.args)
-}
-
-/// Runs a benchmark that needs no other program.
-fn standalone(program: &str, args: &[String]) -> anyhow::Result<()> {
-    let programs = build::programs(Profile::Release, &[program])?;
-    run_beside(&programs, program, args)
-}
-
-/// Runs the benchmark of SMB shares or of RBD pools, which share one program.
-fn sessions(kind: &str, args: &[String]) -> anyhow::Result<()> {
-    let args = [&[kind.to_owned()], args].concat();
-    with_cluster(Profile::Release, "bench-sessions", &args)
+    let name = args.name.to_possible_value().context("unnamed benchmark")?;
+    let line = [&[name.get_name().to_owned()], args.args.as_slice()].concat();
+    // `--only sign-in` needs no browser.
+    if matches!(args.name, Bench::Api) && !line.iter().any(|it| it.ends_with("sign-in")) {
+        crate::web::npm()?;
+    }
+    match args.name {
+        // These need no other program.
+        Bench::Raft | Bench::Tls | Bench::Pack | Bench::Nbd | Bench::Lun => {
+            let programs = build::programs(Profile::Release, &["bench"])?;
+            run_beside(&programs, "bench", &line)
+        }
+        _ => with_cluster(Profile::Release, "bench", &line),
+    }
 }
 
 /// Runs the soak program.

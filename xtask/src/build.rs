@@ -134,7 +134,7 @@ pub fn programs(profile: Profile, names: &[&str]) -> anyhow::Result<PathBuf> {
 pub const LONG: &str = "tests/long";
 
 fn is_long(program: &str) -> bool {
-    program == "soak" || program.starts_with("bench-")
+    matches!(program, "bench" | "soak")
 }
 
 /// Builds Baton's programs and `starter`.
