@@ -60,10 +60,28 @@ impl Result {
         });
     }
 
+    /// Adds the median of the rounds, with their spread.
+    pub fn add_rounds(&mut self, name: &str, rounds: &[f64], unit: &str) {
+        self.add(name, median(rounds), unit);
+        self.set_spread(rounds.iter().copied());
+    }
+
+    /// Adds the median as `NAME`, and the extremes as `NAME_min` and `NAME_max`.
+    pub fn add_range(&mut self, name: &str, values: &[f64], unit: &str) {
+        for (suffix, share) in [("", 0.5), ("_min", 0.0), ("_max", 1.0)] {
+            self.add(&format!("{name}{suffix}"), percentile(values, share), unit);
+        }
+    }
+
+    /// Adds `NAME_p50_ms` and `NAME_p99_ms`.
+    pub fn add_latency(&mut self, name: &str, times_ms: &[f64]) {
+        self.add(&format!("{name}_p50_ms"), median(times_ms), "ms");
+        self.add(&format!("{name}_p99_ms"), percentile(times_ms, 0.99), "ms");
+    }
+
     /// Adds the ratio of two medians. `ours[n]` and `theirs[n]` are from the same round.
     pub fn add_paired(&mut self, name: &str, ours: &[f64], unit: &str, peer: &str, theirs: &[f64]) {
-        let [value, peer_value] = [ours, theirs].map(|all| percentile(all, 0.5));
-        self.add_beside(name, value, unit, peer, peer_value);
+        self.add_beside(name, median(ours), unit, peer, median(theirs));
         self.set_spread(ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs));
     }
 
@@ -139,6 +157,10 @@ pub fn percentile(values: &[f64], share: f64) -> f64 {
     sorted.sort_by(f64::total_cmp);
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0.0)
+}
+
+pub fn median(values: &[f64]) -> f64 {
+    percentile(values, 0.5)
 }
 
 #[cfg(test)]

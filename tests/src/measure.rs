@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde_json::Value;
 
-use crate::figures::percentile;
+use crate::figures::median;
 use crate::lifecycle::cluster::Cluster;
 
 /// Measurements by name, one for each round.
@@ -28,7 +28,7 @@ impl Samples {
 
     /// The median of the measurements with that name, which must exist.
     pub fn median(&self, name: &str) -> f64 {
-        percentile(&self.0[name], 0.5)
+        median(&self.0[name])
     }
 }
 

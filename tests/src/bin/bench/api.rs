@@ -15,7 +15,7 @@ use host_util::testing::wait_until;
 use proto::admin::{CaShowRequest, ClusterStatusRequest, VmCreateRequest};
 use serde_json::json;
 use tests::cluster::{Leases, Setup, TestCluster};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tokio::task::JoinSet;
 
 const STREAMS: usize = 200;
@@ -118,7 +118,7 @@ async fn commit_latencies(rounds: u32, pace: Duration) -> anyhow::Result<(f64, f
         wait_until("every event on every stream", have_all).await?;
         means[usize::from(streams > 0)].push(total.as_secs_f64() * 1e3 / COMMITS as f64);
     }
-    Ok((percentile(&means[1], 0.5), percentile(&means[0], 0.5)))
+    Ok((median(&means[1]), median(&means[0])))
 }
 
 /// Opens streams on all nodes, each with its own TLS connection, and counts their events.

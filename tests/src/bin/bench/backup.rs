@@ -136,15 +136,14 @@ fn measure_backups(args: &Args, result: &mut figures::Result) -> anyhow::Result<
 }
 
 fn measure_writes(args: &Args, result: &mut figures::Result) -> anyhow::Result<()> {
-    let folder = tempfile::tempdir_in(args.directory.clone().unwrap_or_else(std::env::temp_dir))?;
+    let folder = crate::setup::directory(args.directory.as_deref())?;
     let writes = first_writes::measure(folder.path(), args.mib.try_into()?, args.rounds, result);
     tokio::runtime::Runtime::new()?.block_on(writes)
 }
 
 impl Bench {
     fn start(args: &Args) -> anyhow::Result<Bench> {
-        let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
-        let folder = tempfile::tempdir_in(parent.canonicalize()?)?;
+        let folder = crate::setup::directory(args.directory.as_deref())?;
         let mut cluster = Cluster::start(&args.programs.canonicalize()?, folder.path(), 1)?;
         cluster.client.patience = Duration::from_secs(600);
         cluster.add_directory(DISKS, None)?;

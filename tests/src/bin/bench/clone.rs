@@ -69,8 +69,7 @@ async fn measure_clones(args: &Args, result: &mut figures::Result) -> anyhow::Re
             cluster.does("vm stop timed --force").await?;
             cluster.does("-y vm delete timed").await?;
         }
-        result.add(figure, figures::percentile(&rounds, 0.5), "s");
-        result.set_spread(rounds);
+        result.add_rounds(figure, &rounds, "s");
     }
 
     // All copies of an image are alike, so one is measured.

@@ -19,7 +19,7 @@ pub struct Args {
 }
 
 pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
-    crate::runtime()?.block_on(node_loss::measure(args.rounds, args.fast, result))?;
+    crate::setup::runtime()?.block_on(node_loss::measure(args.rounds, args.fast, result))?;
     match chaos::network::missing() {
         _ if args.fast => {}
         Some(why) => eprintln!("network failures are not measured: {why}"),

@@ -86,7 +86,7 @@ fn in_own_network<F: Future<Output = anyhow::Result<()>>>(
 ) -> anyhow::Result<()> {
     let run = || {
         tests::lab::enter()?;
-        crate::runtime()?.block_on(part())
+        crate::setup::runtime()?.block_on(part())
     };
     let ended = std::thread::scope(|scope| scope.spawn(run).join());
     ended.map_err(|_| anyhow::anyhow!("the part panicked"))?

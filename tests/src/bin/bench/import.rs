@@ -72,15 +72,9 @@ pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
 
 impl Bench {
     fn start(args: &Args) -> anyhow::Result<Bench> {
-        let parent = args.directory.clone().unwrap_or_else(std::env::temp_dir);
-        let folder = tempfile::tempdir_in(parent.canonicalize()?)?;
-        // The server opens its directory to everybody, and the two above it.
-        let (home, local) = (
-            folder.path().join("storage/ganesha"),
-            folder.path().join("local"),
-        );
-        let mut server =
-            Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
+        let folder = crate::setup::directory(args.directory.as_deref())?;
+        let local = folder.path().join("local");
+        let (mut server, export) = crate::setup::ganesha(folder.path())?;
         server.start()?;
         fs::create_dir(&local)?;
         let mut cluster = Cluster::start(&args.programs.canonicalize()?, &local, 1)?;
@@ -91,7 +85,7 @@ impl Bench {
         cluster.wait_until_healthy()?;
         Ok(Bench {
             cluster,
-            export: home.join("export"),
+            export,
             local,
             _server: server,
             _folder: folder,

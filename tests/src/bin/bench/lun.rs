@@ -20,7 +20,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::store::{NewDisk, Store, VolumeRef};
 use storage_disk::volume::DiskPath;
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::measure::peak_mib;
 use tokio::runtime::Runtime;
 use uuid::Uuid;
@@ -289,10 +289,8 @@ async fn compare(
         let ratio = seconds(is_raw_first).await? / seconds(!is_raw_first).await?;
         ratios.push(if is_raw_first { ratio } else { ratio.recip() });
     }
-    for (suffix, share) in [("", 0.5), ("_min", 0.0), ("_max", 1.0)] {
-        result.add(&format!("{name}{suffix}"), percentile(&ratios, share), "×");
-    }
-    Ok(percentile(&ratios, 0.5))
+    result.add_range(name, &ratios, "×");
+    Ok(median(&ratios))
 }
 
 /// The peak memory includes the preparation, so it is an upper bound.

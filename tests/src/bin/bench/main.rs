@@ -16,13 +16,14 @@ mod pack;
 mod plan;
 mod raft;
 mod remote;
+mod rounds;
 mod sessions;
+mod setup;
 mod storage;
 mod tls;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tests::figures;
-use tokio::runtime::{Builder, Runtime};
 
 /// The allocator of all of Baton's programs, whose code many benchmarks run in this process.
 #[global_allocator]
@@ -93,10 +94,4 @@ fn main() -> anyhow::Result<()> {
         result.print(json);
     }
     measured
-}
-
-/// Starts two worker threads, which inherit the caller's namespaces.
-fn runtime() -> std::io::Result<Runtime> {
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(2).enable_all().build()
 }

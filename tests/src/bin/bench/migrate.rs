@@ -4,6 +4,7 @@
 
 mod comparison;
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use clap::Parser;
 use clusterctl::client::change;
 use proto::admin::{MigrationCancelRequest, MigrationState, MigrationView, VmMigrateRequest};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median, percentile};
 
 #[derive(Parser)]
 pub struct Args {
@@ -56,15 +57,10 @@ async fn alone(result: &mut figures::Result, migrations: u32) -> anyhow::Result<
     let rate = |end: &MigrationView| {
         end.memory_total_bytes as f64 / (1u64 << 30) as f64 / (end.total_us as f64 / 1e6)
     };
-    let blackout = |ends: &[MigrationView]| {
-        ends.iter()
-            .map(|end| end.blackout_us as f64 / 1e3)
-            .collect::<Vec<_>>()
-    };
     let throughput: Vec<f64> = idle.iter().map(rate).collect();
     result.add_beside(
         "throughput_gib_s",
-        percentile(&throughput, 0.5),
+        median(&throughput),
         "GiB/s",
         "one raw TCP stream over loopback",
         loopback,
@@ -73,68 +69,31 @@ async fn alone(result: &mut figures::Result, migrations: u32) -> anyhow::Result<
         .iter()
         .map(|end| end.sent_bytes as f64 / end.memory_total_bytes as f64)
         .collect();
-    result.add("sent_over_memory_idle", percentile(&sent, 0.5), "×");
-    result.add(
-        "blackout_idle_p50_ms",
-        percentile(&blackout(&idle), 0.5),
-        "ms",
-    );
-    result.add(
-        "blackout_idle_p99_ms",
-        percentile(&blackout(&idle), 0.99),
-        "ms",
-    );
-    result.add(
-        "blackout_100mib_p50_ms",
-        percentile(&blackout(&busy), 0.5),
-        "ms",
-    );
-    result.add(
-        "blackout_100mib_p99_ms",
-        percentile(&blackout(&busy), 0.99),
-        "ms",
-    );
-    result.add(
-        "blackout_hot99_p50_ms",
-        percentile(&blackout(&hot), 0.5),
-        "ms",
-    );
-    let off = |ends: &[MigrationView]| {
-        ends.iter()
-            .map(|end| end.predicted_blackout_us.abs_diff(end.blackout_us) as f64 / 1e3)
-            .collect::<Vec<_>>()
+    result.add("sent_over_memory_idle", median(&sent), "×");
+    let ms = |ends: &[MigrationView], us: fn(&MigrationView) -> u64| {
+        Vec::from_iter(ends.iter().map(|end| us(end) as f64 / 1e3))
     };
-    for (name, ends) in [("idle", &idle), ("100mib", &busy), ("hot99", &hot)] {
-        let name = format!("prediction_off_{name}_p50_ms");
-        result.add(&name, percentile(&off(ends), 0.5), "ms");
+    let blackout = |ends: &[MigrationView]| ms(ends, |end| end.blackout_us);
+    result.add_latency("blackout_idle", &blackout(&idle));
+    result.add_latency("blackout_100mib", &blackout(&busy));
+    result.add("blackout_hot99_p50_ms", median(&blackout(&hot)), "ms");
+    let guests = [("idle", &idle), ("100mib", &busy), ("hot99", &hot)];
+    for (name, ends) in guests {
+        let off = ms(ends, |it| it.predicted_blackout_us.abs_diff(it.blackout_us));
+        result.add(&format!("prediction_off_{name}_p50_ms"), median(&off), "ms");
     }
-    let total = |ends: &[MigrationView]| {
-        ends.iter()
-            .map(|end| end.total_us as f64 / 1e3)
-            .collect::<Vec<_>>()
-    };
-    result.add("total_idle_p50_ms", percentile(&total(&idle), 0.5), "ms");
-    result.add("total_100mib_p50_ms", percentile(&total(&busy), 0.5), "ms");
-    result.add("total_hot99_p50_ms", percentile(&total(&hot), 0.5), "ms");
-    let mut names: Vec<&str> = busy
-        .iter()
-        .flat_map(|end| &end.parts)
-        .map(|part| part.name.as_str())
-        .collect();
-    names.sort_unstable();
-    names.dedup();
-    for name in names {
-        let parts: Vec<f64> = busy
-            .iter()
-            .flat_map(|end| &end.parts)
-            .filter(|part| part.name == name)
-            .map(|part| part.us as f64 / 1e3)
-            .collect();
-        result.add(
-            &format!("part_100mib_{}_p50_ms", name.replace(' ', "_")),
-            percentile(&parts, 0.5),
-            "ms",
-        );
+    for (name, ends) in guests {
+        let total = ms(ends, |end| end.total_us);
+        result.add(&format!("total_{name}_p50_ms"), median(&total), "ms");
+    }
+    let mut parts = BTreeMap::<&str, Vec<f64>>::new();
+    for part in busy.iter().flat_map(|end| &end.parts) {
+        let times = parts.entry(&part.name).or_default();
+        times.push(part.us as f64 / 1e3);
+    }
+    for (name, times) in parts {
+        let name = format!("part_100mib_{}_p50_ms", name.replace(' ', "_"));
+        result.add(&name, median(&times), "ms");
     }
     Ok(())
 }

@@ -19,14 +19,14 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::volume::VolumeUrl;
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::storage_bench::{Process, at_once};
 use tokio::net::UnixStream;
 
+use crate::storage::{Kind, LARGE, SMALL};
+
 const NAME: &str = "disk.raw";
 const FILE_BYTES: u64 = 512 << 20;
-const SMALL: u64 = 4 << 10;
-const LARGE: u64 = 1 << 20;
 /// The queue depth of a bulk copy.
 const DEPTH: usize = 32;
 
@@ -120,18 +120,17 @@ impl AccessPath {
         Ok(())
     }
 
-    /// Issues `count` requests at [`DEPTH`], and returns requests per second.
+    /// Issues `count` requests, and returns requests per second.
     async fn rate(&self, file: &File, kind: Kind, count: u64) -> anyhow::Result<f64> {
         file.sync_all()?;
         posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
         let data = Bytes::from(vec![7; kind.bytes as usize]);
         let write = kind.writes.then_some(&data);
         let blocks = FILE_BYTES / kind.bytes;
-        // A prime stride visits every block, and never two neighbors in a row.
-        let step = if kind.bytes == SMALL { 7919 } else { 1 };
+        let step = kind.step();
         let request = |number: u64| self.go(write, number * step % blocks * kind.bytes, kind.bytes);
         let begun = Instant::now();
-        at_once(DEPTH, count, request).await?;
+        at_once(kind.depth, count, request).await?;
         if kind.writes {
             self.flush().await?;
         }
@@ -139,41 +138,15 @@ impl AccessPath {
     }
 }
 
-#[derive(Clone, Copy)]
-struct Kind {
-    name: &'static str,
-    bytes: u64,
-    writes: bool,
-}
-
 const KINDS: [Kind; 4] = [
-    Kind {
-        name: "read_1m",
-        bytes: LARGE,
-        writes: false,
-    },
-    Kind {
-        name: "write_1m",
-        bytes: LARGE,
-        writes: true,
-    },
-    Kind {
-        name: "random_read_4k",
-        bytes: SMALL,
-        writes: false,
-    },
-    Kind {
-        name: "random_write_4k",
-        bytes: SMALL,
-        writes: true,
-    },
+    Kind::new("read_1m", LARGE, DEPTH, false),
+    Kind::new("write_1m", LARGE, DEPTH, true),
+    Kind::new("random_read_4k", SMALL, DEPTH, false),
+    Kind::new("random_write_4k", SMALL, DEPTH, true),
 ];
 
 async fn measure(args: &Args) -> anyhow::Result<figures::Result> {
-    let folder = match &args.directory {
-        Some(parent) => tempfile::tempdir_in(parent)?,
-        None => tempfile::tempdir()?,
-    };
+    let folder = crate::setup::directory(args.directory.as_deref())?;
     let folder = folder.path();
     let file = File::create(folder.join(NAME))?;
     file.set_len(FILE_BYTES)?;
@@ -228,7 +201,7 @@ async fn measure(args: &Args) -> anyhow::Result<figures::Result> {
     let mut result = figures::Result::new("nbd");
     for (number, kind) in KINDS.into_iter().enumerate() {
         let unit = if kind.bytes == LARGE { "MiB/s" } else { "IOPS" };
-        let median = |way: usize| percentile(&rates[way][number], 0.5);
+        let median = |way: usize| figures::median(&rates[way][number]);
         for (way, (name, _)) in ways.iter().enumerate().skip(1) {
             let name = format!("{name}_{}", kind.name);
             result.add_beside(&name, median(way), unit, "direct", median(0));

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use clap::Parser;
 use proto::admin::MigrationState;
 use tests::cluster::{Leases, TestCluster};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median, percentile};
 use tests::lab::{self, EchoPeer};
 use tests::linux::{LinuxGuest, Terminal};
 
@@ -27,7 +27,7 @@ pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
     let guest = LinuxGuest::find()?;
     // Must precede the runtime, because threads inherit their creator's network namespace.
     lab::enter()?;
-    let runtime = crate::runtime()?;
+    let runtime = crate::setup::runtime()?;
     runtime.block_on(async {
         let mut cluster = lab::cluster_with_guest(&guest, VM, Leases::Standard).await?;
         let outcome = measure(&cluster, &args, result).await;
@@ -73,10 +73,10 @@ async fn measure(
     }
     let status = Terminal::open(cluster, VM).await?.status().await?;
     ensure!(status.errors == 0, "the guest's worker found: {status:?}");
-    let blackout_p50_ms = percentile(&blackouts, 0.5);
+    let blackout_p50_ms = median(&blackouts);
     result.add_beside(
         "network_gap_p50_ms",
-        percentile(&gaps, 0.5),
+        median(&gaps),
         "ms",
         "blackout",
         blackout_p50_ms,

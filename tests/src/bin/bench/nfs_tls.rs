@@ -20,7 +20,7 @@ use storage_disk::nfs::{FileHandle, NfsClient, Stable, mount};
 use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
 use storage_disk::volume::VolumeUrl;
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::storage_bench::{NfsServer, Process, at_once, program};
 
 const BROKER_UID: u32 = 50_000;
@@ -144,7 +144,7 @@ impl Values {
     }
 
     fn print(&self, result: &mut figures::Result, name: &str, unit: &str) {
-        let median = |way: AccessPath| percentile(&self.0[way as usize], 0.5);
+        let median = |way: AccessPath| figures::median(&self.0[way as usize]);
         for (way, prefix) in [
             (AccessPath::Tls, "tls"),
             (AccessPath::Redirected, "redirected"),
@@ -156,10 +156,7 @@ impl Values {
 }
 
 async fn measure(args: &Args) -> anyhow::Result<figures::Result> {
-    let folder = match &args.directory {
-        Some(parent) => tempfile::tempdir_in(parent)?,
-        None => tempfile::tempdir()?,
-    };
+    let folder = crate::setup::directory(args.directory.as_deref())?;
     let server = Server::start(folder.path()).await?;
     let mut clients = Vec::new();
     for way in ACCESS_PATHS {

@@ -3,15 +3,12 @@
 //! Runs with and without adaptive compression alternate over loopback TLS. A bandwidth cap simulates a slow link, which
 //! looks the same to the engine. Source and destination share this host's cores.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use anyhow::{anyhow, ensure};
 use clap::Parser;
 use migration_core::{BandwidthCap, Capabilities, SendOptions};
-use tests::figures::{self, percentile};
-use tests::loopback::{self, Contents, Memory};
-use vmm::clock::process_cpu_ns;
+use tests::figures::{self, median};
+use tests::loopback::{Contents, Memory};
+
+use crate::tls::Runs;
 
 #[derive(Parser)]
 pub struct Args {
@@ -33,14 +30,6 @@ const LINKS: [(&str, u64); 3] = [
     ("1_gbit", 118_000_000),
 ];
 
-/// Runs of one kind.
-#[derive(Default)]
-struct Runs {
-    gib_s: Vec<f64>,
-    cpu_s_gib: Vec<f64>,
-    on_the_wire: f64,
-}
-
 #[tokio::main]
 pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
     let mib = usize::try_from(args.mib / 2 * 2)?;
@@ -60,10 +49,9 @@ pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()>
                         capabilities,
                         ..SendOptions::default()
                     };
-                    migrate(&source, mib, options, runs).await?;
+                    runs.migrate(&source, mib, true, options).await?;
                 }
             }
-            let median = |values: &[f64]| percentile(values, 0.5);
             let (with, without) = (median(&packed.gib_s), median(&plain.gib_s));
             result.add_beside(&name, with, "GiB/s", "as it is", without);
             let (with, without) = (median(&packed.cpu_s_gib), median(&plain.cpu_s_gib));
@@ -72,23 +60,5 @@ pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()>
             result.add(&format!("{name}_wire"), wire, "% of the memory");
         }
     }
-    Ok(())
-}
-
-async fn migrate(
-    source: &Arc<Memory>,
-    mib: usize,
-    options: SendOptions,
-    runs: &mut Runs,
-) -> anyhow::Result<()> {
-    let (sink, begun_ns) = (Memory::fresh(mib), process_cpu_ns());
-    let took = loopback::migrate(source, &sink, true, options).await;
-    let took = took.map_err(|error| anyhow!(error))?;
-    let cpu_s = Duration::from_nanos(process_cpu_ns() - begun_ns).as_secs_f64();
-    ensure!(source.equals(&sink), "the copy differs");
-    let gib = mib as f64 / 1024.0;
-    runs.gib_s.push(gib / took.whole.as_secs_f64());
-    runs.cpu_s_gib.push(cpu_s / gib);
-    runs.on_the_wire = took.sent_bytes as f64 / (mib as f64 * f64::from(1 << 20));
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Parser;
 use clusterd::raft::{JOURNAL_BYTES, RaftHandle};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median, percentile};
 use tests::sync_latency;
 
 use cluster::{Count, Counter, Node};
@@ -91,8 +91,8 @@ async fn beside_the_disk(
         committing += begun.elapsed();
     }
     let name = |what: &str| format!("commit_{what}, {clients} clients");
-    let [growing, alone, shared] = [&growing, &alone, &shared].map(|took| percentile(took, 0.5));
-    let commit = percentile(&commits, 0.5);
+    let [growing, alone, shared] = [&growing, &alone, &shared].map(|took| median(took));
+    let commit = median(&commits);
     let rate = commits.len() as f64 / committing.as_secs_f64();
     let [us, grows, overwrites] = ["us", "fdatasync, growing", "fdatasync, preallocated"];
     result.add_beside(&name("p50"), commit, us, grows, growing);

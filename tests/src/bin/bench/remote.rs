@@ -32,7 +32,7 @@ pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()>
 }
 
 fn median(moves: &[MigrationView], figure: impl Fn(&MigrationView) -> f64) -> f64 {
-    percentile(&moves.iter().map(figure).collect::<Vec<_>>(), 0.5)
+    figures::median(&moves.iter().map(figure).collect::<Vec<_>>())
 }
 
 fn downtime_ms(end: &MigrationView) -> f64 {

@@ -7,12 +7,10 @@
 //! | `smb` | I/O compared with `smbclient` |
 //! | `rbd` | I/O compared with QEMU's driver |
 //! | `outage` | Migration downtime and failover time compared with NFS |
-//! | `rounds` | Alternates two sides, and reports medians and ranges |
 
 mod broker;
 mod outage;
 mod rbd;
-mod rounds;
 mod server;
 mod smb;
 
@@ -50,7 +48,7 @@ enum Part {
 pub fn run(kind: Kind, args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
     // Only threads that start afterwards share the server's namespaces.
     let server = Server::start(kind)?;
-    crate::runtime()?.block_on(measure(&args, &server, result))
+    crate::setup::runtime()?.block_on(measure(&args, &server, result))
 }
 
 async fn measure(args: &Args, server: &Server, result: &mut figures::Result) -> anyhow::Result<()> {

@@ -19,7 +19,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::store::{NewDisk, Source, Store, VolumeRef};
 use storage_disk::volume::{NfsUrl, VolumeUrl};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::storage_bench::{self, NfsServer};
 
 const NAME: &str = "disk.raw";
@@ -27,8 +27,8 @@ const BROKER_UID: u32 = 50_000;
 const NODE_UID: u32 = 60_001;
 const TOKEN: Token = Token(1);
 const FILE_BYTES: u64 = 256 << 20;
-const SMALL: u64 = 4 << 10;
-const LARGE: u64 = 1 << 20;
+pub const SMALL: u64 = 4 << 10;
+pub const LARGE: u64 = 1 << 20;
 /// One in this many MiB of the copied disk is a hole.
 const EMPTY_EVERY: u64 = 4;
 
@@ -51,14 +51,14 @@ pub struct Args {
 /// A request pattern.
 #[derive(Clone, Copy)]
 pub struct Kind {
-    name: &'static str,
-    bytes: u64,
-    depth: usize,
-    writes: bool,
+    pub name: &'static str,
+    pub bytes: u64,
+    pub depth: usize,
+    pub writes: bool,
 }
 
 impl Kind {
-    const fn new(name: &'static str, bytes: u64, depth: usize, writes: bool) -> Kind {
+    pub const fn new(name: &'static str, bytes: u64, depth: usize, writes: bool) -> Kind {
         Kind {
             name,
             bytes,
@@ -72,7 +72,7 @@ impl Kind {
     }
 
     /// Returns the stride in blocks. A prime visits every block, and never two neighbors in a row.
-    fn step(self) -> u64 {
+    pub fn step(self) -> u64 {
         if self.bytes == SMALL { 7919 } else { 1 }
     }
 
@@ -126,10 +126,7 @@ async fn rate(disk: &[Arc<dyn Disk>], kind: Kind, count: u64) -> anyhow::Result<
 }
 
 async fn measure(args: &Args) -> anyhow::Result<figures::Result> {
-    let folder = match &args.directory {
-        Some(parent) => tempfile::tempdir_in(parent)?,
-        None => tempfile::tempdir()?,
-    };
+    let folder = crate::setup::directory(args.directory.as_deref())?;
     let folder = folder.path();
     let server = NfsServer::start(folder)?;
     let mut result = figures::Result::new("storage");
@@ -212,17 +209,17 @@ async fn requests(
     result.add("lease_check_ns", lease_check_ns(&twice[0]), "ns");
     for (number, kind) in KINDS.into_iter().enumerate() {
         let unit = if kind.bytes == LARGE { "MiB/s" } else { "IOPS" };
-        let value = percentile(&mine[number], 0.5);
-        let libnfs = percentile(&theirs[number], 0.5);
+        let value = median(&mine[number]);
+        let libnfs = median(&theirs[number]);
         let name = format!("{}_over_libnfs", kind.name);
         result.add_beside(&name, value, unit, "libnfs", libnfs);
         if !two[number].is_empty() {
-            let two = percentile(&two[number], 0.5);
+            let two = median(&two[number]);
             let name = format!("{}_two_connections", kind.name);
             result.add_beside(&name, two, unit, "one connection", value);
         }
         if !bare[number].is_empty() {
-            let fio = percentile(&bare[number], 0.5);
+            let fio = median(&bare[number]);
             let name = format!("{}_over_fio", kind.name);
             result.add_beside(&name, value, unit, "fio in the directory", fio);
         }
@@ -307,8 +304,8 @@ async fn copies(
             }
         }
     }
-    let median = |which: usize| percentile(&rates[which], 0.5);
-    result.add_beside("copy_over_cp", median(0), "MiB/s", "cp", median(2));
-    result.add_beside("copy_over_nfs_cp", median(1), "MiB/s", "nfs-cp", median(3));
+    let [local, nfs, cp, nfs_cp] = rates.map(|it| median(&it));
+    result.add_beside("copy_over_cp", local, "MiB/s", "cp", cp);
+    result.add_beside("copy_over_nfs_cp", nfs, "MiB/s", "nfs-cp", nfs_cp);
     Ok(())
 }

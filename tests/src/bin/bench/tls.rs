@@ -3,6 +3,7 @@
 //! Runs with and without TLS alternate over loopback; real monitors always use TLS. Source and destination share this
 //! host's cores, so CPU time per GiB is more meaningful than the rate.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
@@ -12,8 +13,8 @@ use ring::aead::{
     AES_128_GCM, AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce,
     UnboundKey,
 };
-use tests::figures::{self, percentile};
-use tests::loopback::{self, Memory, Timings};
+use tests::figures::{self, median};
+use tests::loopback::{self, Memory};
 use vmm::clock::process_cpu_ns;
 
 /// Plaintext of a full TLS record (RFC 8446, section 5.1).
@@ -56,17 +57,34 @@ pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()>
 
 /// Runs of one kind.
 #[derive(Default)]
-struct Runs {
-    gib_s: Vec<f64>,
-    cpu_s_gib: Vec<f64>,
+pub struct Runs {
+    pub gib_s: Vec<f64>,
+    pub cpu_s_gib: Vec<f64>,
     stopped_ms: Vec<f64>,
+    /// The bytes that the last run sent, as a share of the memory.
+    pub on_the_wire: f64,
 }
 
 impl Runs {
-    fn add(&mut self, gib: f64, took: Timings, cpu_s: f64) {
+    /// Measures one migration into fresh memory.
+    pub async fn migrate(
+        &mut self,
+        source: &Arc<Memory>,
+        mib: usize,
+        is_sealed: bool,
+        options: SendOptions,
+    ) -> anyhow::Result<()> {
+        let (sink, begun_ns) = (Memory::fresh(mib), process_cpu_ns());
+        let took = loopback::migrate(source, &sink, is_sealed, options).await;
+        let took = took.map_err(|error| anyhow!(error))?;
+        let cpu_s = Duration::from_nanos(process_cpu_ns() - begun_ns).as_secs_f64();
+        ensure!(source.equals(&sink), "the copy differs");
+        let gib = mib as f64 / 1024.0;
         self.gib_s.push(gib / took.whole.as_secs_f64());
         self.cpu_s_gib.push(cpu_s / gib);
         self.stopped_ms.push(took.stopped.as_secs_f64() * 1e3);
+        self.on_the_wire = took.sent_bytes as f64 / (mib as f64 * f64::from(1 << 20));
+        Ok(())
     }
 }
 
@@ -79,23 +97,15 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
         let took = loopback::sockets(mib, args.channels).await?;
         sockets.push(gib / took.as_secs_f64());
         for (is_sealed, runs) in [(false, &mut plain), (true, &mut sealed)] {
-            let sink = Memory::fresh(mib);
-            let begun_ns = process_cpu_ns();
             let options = SendOptions {
                 channels: args.channels,
                 // Compression would leave less to encrypt.
                 capabilities: Capabilities::NONE,
                 ..SendOptions::default()
             };
-            let took = loopback::migrate(&source, &sink, is_sealed, options)
-                .await
-                .map_err(|error| anyhow!(error))?;
-            let cpu_s = Duration::from_nanos(process_cpu_ns() - begun_ns).as_secs_f64();
-            ensure!(source.equals(&sink), "the copy differs");
-            runs.add(gib, took, cpu_s);
+            runs.migrate(&source, mib, is_sealed, options).await?;
         }
     }
-    let median = |values: &[f64]| percentile(values, 0.5);
     let (plain_gib_s, socket_gib_s) = (median(&plain.gib_s), median(&sockets));
     result.add_beside("tls_none", plain_gib_s, "GiB/s", "sockets", socket_gib_s);
     let sealed_gib_s = median(&sealed.gib_s);
@@ -139,7 +149,7 @@ async fn beside_a_bare_copy(args: &Args, result: &mut figures::Result) -> anyhow
             .map_err(|error| anyhow!(error))?;
         engine.push(gib / took.whole.as_secs_f64());
     }
-    let (engine, bare) = (percentile(&engine, 0.5), percentile(&bare, 0.5));
+    let (engine, bare) = (median(&engine), median(&bare));
     result.add_beside(
         "engine_plain_over_ceiling",
         engine,

@@ -14,7 +14,7 @@ use proto::admin::{PasswordProof, Settings, SettingsSetRequest, SignInRequest, U
 use proto::tls::Expect;
 use rustls::ClientConfig;
 use tests::cluster::TestCluster;
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::measure::Samples;
 use tests::scrape;
 use tokio::net::TcpSocket;
@@ -111,7 +111,7 @@ pub async fn run(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()
             );
             let per_s = f64::from(ATTEMPTS_PER_S) / f64::from(ATTEMPTS);
             for (figure, value) in [
-                ("commit_p50_ms", percentile(&paced, 0.5)),
+                ("commit_p50_ms", median(&paced)),
                 ("commit_mean_ms", mean(&paced)),
                 ("commits_per_s", 1e3 / mean(&saturated)),
                 ("hashed_per_s", count("E-SIGNIN") * per_s),
@@ -142,8 +142,7 @@ fn report(result: &mut figures::Result, samples: &Samples) {
         }
     }
     for name in ["many_clients_hashed_per_s", "many_clients_busy_per_s"] {
-        result.add(name, samples.median(name), "/s");
-        result.set_spread(samples.all(name).iter().copied());
+        result.add_rounds(name, samples.all(name), "/s");
     }
 }
 

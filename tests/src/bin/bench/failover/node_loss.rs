@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use host_util::testing::wait_until;
 use proto::admin::{EventView, MigrationState, NodeState};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median, percentile};
 
 use super::add_spread;
 
@@ -52,7 +52,7 @@ pub(super) async fn measure(
         add_spread(result, name, &totals_s, "s");
         for (at, part) in PARTS.iter().enumerate() {
             let times: Vec<f64> = samples.iter().map(|parts| parts[at]).collect();
-            result.add(&format!("{name}_{part}_ms"), percentile(&times, 0.5), "ms");
+            result.add(&format!("{name}_{part}_ms"), median(&times), "ms");
         }
         for (infix, share) in [("p50", 0.5), ("max", 1.0)] {
             let name = format!("{released_name}_{infix}_ms");

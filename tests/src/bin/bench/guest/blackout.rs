@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use tests::chaos::server::Ganesha;
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::linux::PROMPT;
 use tests::pc::{self, Status};
 use tests::qemu::QemuVm;
@@ -38,12 +37,10 @@ struct Samples {
 /// QEMU's NFS driver knows only the standard ports, so this needs its own network namespace.
 pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    // The server makes its directory and two ancestors world-writable.
-    let home = folder.path().join("storage/ganesha");
-    let mut server = Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
+    let (mut server, export) = crate::setup::ganesha(folder.path())?;
     server.start()?;
     let ours = BatonVm::start(&pc::worker_image()?, "--memory 256", Some(&server.url())).await?;
-    let twin = PlainQemu::with_disk(&ours, Some(&home.join("export"))).await?;
+    let twin = PlainQemu::with_disk(&ours, Some(&export)).await?;
     let ((), mut machine) = tokio::try_join!(ours.wait_for(pc::READY), twin.boot(PROMPT))?;
     // A guest that works takes a CPU from the one that is measured, so the other is paused.
     ours.set_paused(true).await?;
@@ -64,7 +61,6 @@ pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::R
     }
     let ours = seen;
 
-    let median = |all: &[f64]| percentile(all, 0.5);
     for name in ["qemu_blackout_ms", "downtime_over_qemu_tuned"] {
         result.add_paired(name, &ours.blackouts, "ms", "QEMU", &plain.blackouts);
     }
@@ -79,11 +75,9 @@ pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::R
         result.set_spread(pairs.map(|(ours_ms, plain_ms)| excess(*ours_ms, *plain_ms)));
     }
     for (name, all) in ours.details.iter().chain(&plain.details) {
-        result.add(name, median(all), "ms");
-        result.set_spread(all.iter().copied());
+        result.add_rounds(name, all, "ms");
     }
-    result.add("migration_rounds", median(&ours.rounds), "rounds");
-    result.set_spread(ours.rounds.iter().copied());
+    result.add_rounds("migration_rounds", &ours.rounds, "rounds");
     result.add_paired(
         "guest_longest_gap_ms",
         &ours.gaps,

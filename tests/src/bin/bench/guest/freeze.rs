@@ -50,10 +50,8 @@ pub async fn measure(result: &mut figures::Result, freezes: u32) -> anyhow::Resu
         frozen(&mut statuses, lease_deadline_ns).await?;
         late_ms.push(boottime_ns().saturating_sub(lease_deadline_ns) as f64 / 1e6);
     }
-    for (rank, share) in [("p50", 0.5), ("p99", 0.99), ("max", 1.0)] {
-        let name = format!("freeze_late_{rank}_ms");
-        result.add(&name, percentile(&late_ms, share), "ms");
-    }
+    result.add_latency("freeze_late", &late_ms);
+    result.add("freeze_late_max_ms", percentile(&late_ms, 1.0), "ms");
     Ok(())
 }
 

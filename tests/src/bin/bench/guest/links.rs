@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use proto::admin::{MigrationView, Transport};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::linux::PROMPT;
 use tests::pc;
 use tests::qemu::{DESTINATION, MigrationOptions};
@@ -138,7 +138,7 @@ async fn compression(
     );
     let (worst, ours, best) = [(slow, zstd), (slow, slow_tcp), (fast, fast_tcp)]
         .into_iter()
-        .map(|(ours, other)| (percentile(ours, 0.5) / percentile(other, 0.5), ours, other))
+        .map(|(ours, other)| (median(ours) / median(other), ours, other))
         .min_by(|one, other| one.0.total_cmp(&other.0))
         .context("no comparison")?;
     result.add("adaptive_over_best", worst, "× (the worse link)");

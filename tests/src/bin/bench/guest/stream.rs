@@ -4,7 +4,7 @@
 //! Both sides are timed from the source's first connection until the guest runs on the destination.
 
 use proto::admin::{HotGuest, Transport};
-use tests::figures::{self, percentile};
+use tests::figures;
 use tests::qemu::{MigrationOptions, MigrationResult};
 
 use super::baton_vm::{BatonVm, FILLED, Options, random_image};
@@ -94,18 +94,14 @@ fn add_cpu_times(
         &peer(best),
         &totals[best],
     );
-    let mut add_share = |name: String, cpu_s: &[f64]| {
-        result.add(&name, percentile(cpu_s, 0.5), "s/GiB");
-        result.set_spread(cpu_s.iter().copied());
-    };
     for (index, share) in ["source", "destination"].into_iter().enumerate() {
         let cpu_s = each(theirs, |run| run.cpu_s[index] / MEMORY_GIB);
-        add_share(format!("cpu_plain_qemu_{share}"), &cpu_s[best]);
+        result.add_rounds(&format!("cpu_plain_qemu_{share}"), &cpu_s[best], "s/GiB");
     }
     for (design, name) in ["default", "one_stream"].into_iter().enumerate() {
         for (index, share) in SHARES.into_iter().enumerate() {
             let cpu_s = each(runs, |run| run.cpu_s[index] / MEMORY_GIB);
-            add_share(format!("cpu_{name}_{share}"), &cpu_s[design]);
+            result.add_rounds(&format!("cpu_{name}_{share}"), &cpu_s[design], "s/GiB");
         }
     }
 }
@@ -122,7 +118,7 @@ fn each<T>(runs: &[Vec<T>; 3], figure: impl Fn(&T) -> f64) -> [Vec<f64>; 3] {
 
 /// Returns the indexes of the configurations, from the lowest median to the highest.
 fn ranked(figures: &[Vec<f64>; 3]) -> [usize; 3] {
-    let median = |index: &usize| percentile(&figures[*index], 0.5);
+    let median = |index: &usize| figures::median(&figures[*index]);
     let mut indexes = [0, 1, 2];
     indexes.sort_by(|one, other| median(one).total_cmp(&median(other)));
     indexes

@@ -8,7 +8,7 @@ use clusterctl::client::change;
 use proto::admin::{MigrationState, Transport, VmCreateRequest, VmMigrateRequest};
 use serde_json::json;
 use tests::cluster::{Leases, Setup, TestCluster};
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 use tests::linux::Terminal;
 use tests::loopback::Contents;
 use tests::qemu::{self, MigrationOptions, copied_in};
@@ -387,7 +387,6 @@ fn show(
     ours: &[(&str, Runs)],
     theirs: &[(&str, Runs)],
 ) {
-    let median = |values: &[f64]| percentile(values, 0.5);
     let best = |runs: &[(&str, Runs)], fits: fn(&str) -> bool| {
         let rates = runs.iter().filter(|(name, _)| fits(name));
         rates

@@ -26,7 +26,8 @@ use clusterd::trust::ephemeral::Authority;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::monitor::MonitorStatus;
 use proto::peer::HeartbeatRequest;
-use tests::figures::{self, percentile};
+use tests::figures;
+use tests::measure::peak_mib;
 use tokio::task::JoinSet;
 use vmm::clock::process_cpu_ns;
 
@@ -88,17 +89,9 @@ pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
         (process_cpu_ns() - cpu_ns) as f64 / begun.elapsed().as_nanos() as f64,
         "",
     );
-    result.add("leader_1000_peak_mib", peak_mib()?, "MiB");
-    result.add(
-        "leader_1000_write_p50_ms",
-        percentile(&writes_ms, 0.5),
-        "ms",
-    );
-    result.add(
-        "leader_1000_write_p99_ms",
-        percentile(&writes_ms, 0.99),
-        "ms",
-    );
+    let peak = peak_mib(std::process::id() as i32).context("cannot read the peak memory")?;
+    result.add("leader_1000_peak_mib", peak, "MiB");
+    result.add_latency("leader_1000_write", &writes_ms);
     let (gap_ms, lease_ms) = (
         longest_gap_ms.load(Ordering::Relaxed),
         log.state().settings.freeze_ms,
@@ -120,15 +113,6 @@ pub async fn measure(result: &mut figures::Result) -> anyhow::Result<()> {
     tasks.shutdown().await;
     log.raft.shutdown().await;
     Ok(())
-}
-
-fn peak_mib() -> anyhow::Result<f64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))
-        .context("no VmHWM")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? / 1_024.0)
 }
 
 async fn start(directory: &Path, clock: &Clock) -> anyhow::Result<Log> {

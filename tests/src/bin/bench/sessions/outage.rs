@@ -13,10 +13,10 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use proto::admin::{MigrationState, NodeState, Settings, SettingsSetRequest};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
-use tests::figures;
+use tests::figures::{self, median};
 
-use super::rounds::{Pairs, Side, add_spread, median};
 use super::server::Server;
+use crate::rounds::{Pairs, Side};
 
 /// The migrations whose median is one measurement of downtime.
 const MIGRATIONS: usize = 5;
@@ -97,7 +97,7 @@ async fn compare(
     let name = format!("{volume}_{name}");
     pairs.add_medians(result, &format!("{name}_{unit}"), unit, "NFS");
     let difference = format!("{name}_minus_nfs_{unit}");
-    add_spread(result, &difference, &pairs.differences(), unit);
+    result.add_range(&difference, &pairs.differences(), unit);
     Ok(())
 }
 

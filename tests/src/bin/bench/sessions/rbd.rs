@@ -16,8 +16,8 @@ use tests::storage_bench::Process;
 use tests::storage_bench::qemu_img::{BY_NBD, LOADS, rate};
 
 use super::broker::BrokeredDisk;
-use super::rounds::{Pairs, Side, add_loads};
 use super::server::IO_PLACE;
+use crate::rounds::{Pairs, Side, add_loads};
 
 pub const DISK_MIB: u32 = 256;
 const FILL: &str = "-s 1M -d 8 -w";

@@ -16,7 +16,7 @@ use tests::storage_bench::qemu_img::LOADS;
 use tokio::process::Command;
 
 use super::broker::BrokeredDisk;
-use super::rounds::{Pairs, Side, add_loads, add_spread};
+use crate::rounds::{Pairs, Side, add_loads};
 
 pub const DISK_MIB: u32 = 512;
 /// The file that `smbclient` copies.
@@ -49,7 +49,7 @@ pub async fn measure(
         for _ in 0..rounds {
             rates.push(ours.rate(count, how).await?);
         }
-        add_spread(result, name, &rates, "IOPS");
+        result.add_range(name, &rates, "IOPS");
     }
     Ok(())
 }

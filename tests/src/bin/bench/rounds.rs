@@ -1,20 +1,20 @@
 //! Measures two sides in alternating order, and reports medians and ranges.
 
-use tests::figures::{self, percentile};
+use tests::figures::{self, median};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Side {
-    /// Baton on the share or pool.
+    /// The subject of the benchmark.
     Ours,
-    /// The other client, or Baton on NFS.
+    /// Another program, or Baton on other storage.
     Baseline,
 }
 
 /// Each side's measurements, one for each round.
 #[derive(Default)]
 pub struct Pairs {
-    ours: Vec<f64>,
-    baseline: Vec<f64>,
+    pub ours: Vec<f64>,
+    pub baseline: Vec<f64>,
 }
 
 impl Pairs {
@@ -56,17 +56,6 @@ impl Pairs {
     }
 }
 
-pub fn median(values: &[f64]) -> f64 {
-    percentile(values, 0.5)
-}
-
-/// Adds the median as `name`, and the range as `name_min` and `name_max`.
-pub fn add_spread(result: &mut figures::Result, name: &str, values: &[f64], unit: &str) {
-    for (suffix, share) in [("", 0.5), ("_min", 0.0), ("_max", 1.0)] {
-        result.add(&format!("{name}{suffix}"), percentile(values, share), unit);
-    }
-}
-
 /// Adds each load's rates and ratios, and as `name` the ratios of the load with the lowest median.
 pub fn add_loads(
     result: &mut figures::Result,
@@ -76,9 +65,9 @@ pub fn add_loads(
 ) {
     for (load, pairs) in loads {
         pairs.add_medians(result, load, unit, peer);
-        add_spread(result, &format!("{load}_ratio"), &pairs.ratios(), "×");
+        result.add_range(&format!("{load}_ratio"), &pairs.ratios(), "×");
     }
     let ratios = loads.iter().map(|(_, pairs)| pairs.ratios());
     let worst = ratios.min_by(|a, b| median(a).total_cmp(&median(b)));
-    add_spread(result, name, &worst.unwrap_or_default(), "×");
+    result.add_range(name, &worst.unwrap_or_default(), "×");
 }
