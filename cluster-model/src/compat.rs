@@ -70,6 +70,13 @@ impl PowerRequests {
     }
 }
 
+impl crate::Capabilities {
+    #[doc(hidden)]
+    pub fn needs_broker(&self) -> bool {
+        self.is_brokered || self.has_account
+    }
+}
+
 impl Call {
     #[doc(hidden)]
     pub fn concerns_machine(self) -> bool {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use cluster_model::VolumeKind;
 use proto::admin::{
     FileState, TrashedFile, VolumeAddRequest, VolumeAddSharedRequest, VolumeCheckRequest,
     VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
@@ -155,7 +156,7 @@ pub(super) async fn default_volume(connection: &mut Connection) -> Result<String
         .into_inner()
         .volumes
         .into_iter()
-        .filter(|volume| !volume.url.starts_with("dev:"))
+        .filter(|volume| !VolumeKind::of(&volume.url).is_device())
         .map(|volume| volume.name)
         .collect();
     match (names.pop(), names.is_empty()) {
@@ -175,9 +176,10 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
         return output::json(view);
     }
     // The report has the encryption of a share or pool.
-    let tls = match view.url.starts_with("smb:") || view.url.starts_with("rbd:") {
-        true => String::new(),
-        false => format!(" · tls {}", show::yes_or_no(view.tls)),
+    let tls = if VolumeKind::of(&view.url).has_account() {
+        String::new()
+    } else {
+        format!(" · tls {}", show::yes_or_no(view.tls))
     };
     output::text(format!(
         "✔ volume {} · fence class {} · settle {} ms{tls}",
@@ -237,10 +239,15 @@ pub(crate) async fn run_with(
             let volumes = connection.api.volume_list(VolumeListRequest {}).await?;
             let mut volumes = volumes.into_inner().volumes.into_iter();
             let url = volumes.find(|it| it.name == name).unwrap_or_default().url;
-            let account = match url.split_once(':') {
-                Some(("smb", _)) => "\n  Add --keytab or --user for the same account as here.",
-                Some(("rbd", _)) => " --keyring FILE",
-                _ => "",
+            let account = match VolumeKind::of(&url) {
+                VolumeKind::Smb => "\n  Add --keytab or --user for the same account as here.",
+                VolumeKind::Rbd => " --keyring FILE",
+                VolumeKind::Nfs
+                | VolumeKind::Lun
+                | VolumeKind::ReservedDevice
+                | VolumeKind::Device
+                | VolumeKind::Directory
+                | VolumeKind::Unknown => "",
             };
             let text = format!(
                 "✔ {name} is shared with {with}; there, run this with its name for this cluster as REMOTE:\n  clusterctl volume add {name} '{url}' --shared-by REMOTE{account}"

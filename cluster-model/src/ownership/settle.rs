@@ -68,11 +68,12 @@ impl Volume {
             .max(SETTLE_MS_MIN)
     }
 
-    /// The wait after a claim. A brokered volume settles before it acknowledges the claim.
+    /// The wait after a claim. A LUN server settles before it acknowledges the claim.
     fn settle_ms(&self, settings: &Settings) -> u32 {
-        match self.capabilities().is_brokered {
-            true => SETTLE_MS_MIN,
-            false => self.late_write_ms(settings),
+        if self.kind().has_lun_server() {
+            SETTLE_MS_MIN
+        } else {
+            self.late_write_ms(settings)
         }
     }
 }

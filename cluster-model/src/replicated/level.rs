@@ -34,7 +34,7 @@ pub use crate::feature_levels::{
 };
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{Capabilities, ClusterState, HardwareRevision, Node};
+use crate::replicated::state::{ClusterState, HardwareRevision, Node, VolumeKind};
 
 impl Command {
     /// The lowest level whose nodes can read this command: the maximum over all of its variants and fields.
@@ -43,10 +43,10 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             // An older node could read the address, but would not create the LUN's record.
-            Command::AddVolume { url, fence, .. } if Capabilities::of(url, *fence).is_brokered => {
+            Command::AddVolume { url, .. } if VolumeKind::of(url).has_lun_server() => {
                 LUNS.max(self.min_level())
             }
-            Command::AddVolume { url, fence, .. } if Capabilities::of(url, *fence).has_account => {
+            Command::AddVolume { url, .. } if VolumeKind::of(url).has_account() => {
                 STORAGE_ACCOUNTS.max(self.min_level())
             }
             _ => self.min_level(),

@@ -59,7 +59,6 @@ pub use self::compute::{Additions, Compute, HugePages, Topology};
 pub use self::cpu_catalog::CpuCatalog;
 pub(crate) use self::cpu_catalog::{CatalogModel, FeatureMask};
 pub use self::device_options::{DiskLimits, NetworkBoot, VlanSet};
-pub(crate) use self::disks::is_device;
 pub(crate) use self::disks::own_ending;
 pub use self::disks::{
     DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
@@ -105,7 +104,7 @@ pub use self::vm_spec::{
 };
 pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
-pub use self::volume_kinds::Capabilities;
+pub use self::volume_kinds::{Capabilities, VolumeKind};
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
 pub use crate::replicated::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};

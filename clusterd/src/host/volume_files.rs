@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_model::{ClusterState, Token, Volume};
+use cluster_model::{ClusterState, Token, Volume, VolumeKind};
 use proto::broker as wire;
 use proto::broker::broker_client::BrokerClient;
 use proto::broker::files_client::FilesClient;
@@ -82,7 +82,7 @@ impl VolumeFiles {
         state: &ClusterState,
         url: &str,
     ) -> io::Result<VolumeFiles> {
-        if url.starts_with("lun:") {
+        if VolumeKind::of(url) == VolumeKind::Lun {
             return Err(io::Error::other(
                 "a LUN cannot be read by its address; if its cluster is permanently gone, add it as a volume to a cluster that was created with: clusterctl cluster init NAME --takes-over URL",
             ));

@@ -1,6 +1,6 @@
 //! Identifies the lost cluster whose volumes a new cluster takes over when there is no backup.
 
-use cluster_model::{Command, Name};
+use cluster_model::{Command, Name, VolumeKind};
 use proto::broker::{ProbeVolumeRequest, VolumeProbe};
 
 use super::takeover;
@@ -49,7 +49,7 @@ impl Predecessor {
             return Err(PredecessorError::InvalidClusterId);
         }
         let owned = BROKER_UIDS.contains(&probe.owner_uid);
-        if !owned && url.starts_with("nfs:") {
+        if !owned && VolumeKind::of(url) == VolumeKind::Nfs {
             return Err(PredecessorError::InvalidOwner(probe.owner_uid));
         }
         Ok(Predecessor {

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use cluster_model::VolumeKind;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, NodeListRequest,
@@ -278,7 +279,7 @@ async fn has_device(connection: &mut Connection, args: &CreateArgs) -> Result<bo
     };
     let mut devices = volumes
         .iter()
-        .filter(|volume| volume.url.starts_with("dev:"));
+        .filter(|volume| VolumeKind::of(&volume.url).is_device());
     Ok(devices.any(|device| {
         args.disk
             .iter()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use cluster_model::VolumeKind;
 use proto::admin::{VmBackupView, VmState, VmView, VolumeListRequest};
 
 use super::query::list;
@@ -139,7 +140,10 @@ async fn all_backups(connection: &mut Connection) -> Result<Vec<VmBackupView>, C
     let reply = connection.api.volume_list(VolumeListRequest {}).await?;
     let volumes = reply.into_inner().volumes;
     let mut backups = Vec::new();
-    for volume in volumes.iter().filter(|it| !it.url.starts_with("dev:")) {
+    for volume in volumes
+        .iter()
+        .filter(|it| !VolumeKind::of(&it.url).is_device())
+    {
         match list_volume(connection, Some(&volume.name), String::new(), None).await {
             Ok(found) => backups.extend(found),
             Err(error) => client::warn(format!(

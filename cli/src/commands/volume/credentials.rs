@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use cluster_model::VolumeKind;
 use proto::admin::StorageCredentials;
 
 use crate::client::CliError;
@@ -57,7 +58,7 @@ impl CredentialArgs {
             }
         } else if self.user.is_none() {
             return Ok(None);
-        } else if user_text::volume::url(url).starts_with("smb:") {
+        } else if VolumeKind::of(&user_text::volume::url(url)) == VolumeKind::Smb {
             credentials.password = std::env::var(PASSWORD).or_else(|_| {
                 let other_ways =
                     "--password-file FILE, or BATON_STORAGE_PASSWORD in the environment";

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use cluster_model::VolumeKind;
 use proto::admin::{VmView, VolumeListRequest, VolumeView};
 use user_text::escape;
 
@@ -68,22 +69,19 @@ fn nodes(volume: &VolumeView) -> String {
 }
 
 pub(super) fn row(volume: &VolumeView) -> Vec<String> {
+    let kind = VolumeKind::of(&volume.url);
     vec![
         volume.name.clone(),
         volume.state().to_string(),
         volume.fence_class.clone(),
-        if volume.url.starts_with("nfs:") {
+        if kind == VolumeKind::Nfs {
             yes_or_no(volume.tls).into()
         } else {
             String::new()
         },
         format!("{} ms", volume.settle_ms),
         output::bytes(volume.size_bytes),
-        if volume.free_bytes > 0
-            || ["lun:", "smb:", "rbd:"]
-                .iter()
-                .any(|it| volume.url.starts_with(it))
-        {
+        if volume.free_bytes > 0 || (kind.needs_broker() && !kind.is_device()) {
             output::bytes(volume.free_bytes)
         } else {
             String::new()

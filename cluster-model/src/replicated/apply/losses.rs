@@ -214,7 +214,7 @@ impl ClusterState {
         let is_on_lun = |volume| {
             self.volumes
                 .get(volume)
-                .is_some_and(|it| it.capabilities().is_brokered)
+                .is_some_and(|it| it.kind().has_lun_server())
         };
         let needs_keys = (self.owned_by(node).filter(|vm| !taken.contains(&vm.id)))
             .any(|vm| vm.disks.iter().any(|disk| is_on_lun(&disk.volume)));

@@ -111,7 +111,7 @@ impl ClusterState {
     /// Makes a brokered volume wait for a scan, because it is new or this log may not know its latest changes.
     pub(super) fn rescan_lun(&mut self, index: LogIndex, volume: VolumeId) {
         let known = self.volumes.get(&volume);
-        if !known.is_some_and(|known| known.capabilities().is_brokered) {
+        if !known.is_some_and(|known| known.kind().has_lun_server()) {
             self.luns.remove(&volume);
             return;
         }

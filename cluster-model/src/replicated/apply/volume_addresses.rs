@@ -28,7 +28,7 @@ impl ClusterState {
         };
         let changes_fence = volume.is_same_device(&moved)
             && volume.device_path() == moved.device_path()
-            && volume.capabilities().is_brokered != moved.capabilities().is_brokered;
+            && volume.kind().has_lun_server() != moved.kind().has_lun_server();
         if volume.is_device() && !changes_fence {
             return bad(
                 text!(FieldVolume),

@@ -7,7 +7,7 @@ use crate::replicated::command::{
     Command, ConditionalCommand, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
 };
 use crate::replicated::state::{
-    Account, Comparison, DiskChanges, LunFileId, Mail, MailSecurity, SignInMethod, is_device,
+    Account, Comparison, DiskChanges, LunFileId, Mail, MailSecurity, SignInMethod, VolumeKind,
 };
 
 levels! {
@@ -30,7 +30,7 @@ levels! {
         EndFailback { node } = FIRST,
         AddVolume {
             name, uuid, fence, settle_ms, size_bytes, nodes, tls_ca,
-            url = DEVICES if is_device(url),
+            url = DEVICES if VolumeKind::of(url).is_device(),
         } = FIRST,
         CertifyVolume { volume, fence, settle_ms } = FENCING,
         RelocateVolume { volume, url, tls_ca, fence, settle_ms } = VOLUME_ADDRESSES,

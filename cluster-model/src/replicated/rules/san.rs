@@ -5,7 +5,8 @@ mod tests;
 
 use crate::ids::{NodeId, VmId};
 use crate::replicated::state::{
-    ClusterState, FcAdapter, Key, OnIsolation, PassedLun, San, VirtualPort, Vm, VmSpec, Wwid,
+    ClusterState, FcAdapter, Key, OnIsolation, PassedLun, San, VirtualPort, Vm, VmSpec, VolumeKind,
+    Wwid,
 };
 use crate::text::text;
 
@@ -35,8 +36,7 @@ impl Vm {
 
 /// A volume's address has the identifier of its device, in the spelling of sysfs or of multipathd.
 fn is_address_of(url: &str, wwid: &Wwid) -> bool {
-    let is_block = url.starts_with("dev:") || url.starts_with("lun:");
-    is_block && url.to_ascii_lowercase().contains(wwid.digits())
+    VolumeKind::of(url).is_block_storage() && url.to_ascii_lowercase().contains(wwid.digits())
 }
 
 impl ClusterState {

@@ -28,11 +28,6 @@ pub use crate::replicated::state::StorageMove;
 use crate::replicated::state::{ClusterState, Disk, Node, Vm, Volume, moved_file};
 use crate::text::text;
 
-/// `dir` of `dir:/…`.
-fn kind(volume: &Volume) -> &str {
-    volume.url.split(':').next().unwrap_or_default()
-}
-
 impl ClusterState {
     /// Chooses a disk's destination volume; `None` if the disk stays.
     fn destination_volume(
@@ -55,7 +50,7 @@ impl ClusterState {
         let there = self.volumes.values();
         let there = there.filter(|volume| volume.reaches(node) && !volume.is_device());
         there.min_by_key(|volume| {
-            let other_kind = own.is_none_or(|own| kind(own) != kind(volume));
+            let other_kind = own.is_none_or(|own| own.scheme() != volume.scheme());
             (
                 other_kind,
                 volume.fence,

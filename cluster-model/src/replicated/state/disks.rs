@@ -115,12 +115,7 @@ impl Volume {
 
     /// Whether the volume is a whole block device, which serves as one VM's disk.
     pub fn is_device(&self) -> bool {
-        !self.capabilities().has_files
-    }
-
-    /// Returns the host path, if the volume is a device.
-    pub fn device_path(&self) -> Option<&str> {
-        self.url.strip_prefix("dev:")?.split('?').next()
+        self.kind().is_device()
     }
 
     /// Whether both volumes are the same device, by the identity after `?` in their URLs. They must also share a node,
@@ -134,14 +129,9 @@ impl Volume {
         let meet = self.nodes.is_empty()
             || other.nodes.is_empty()
             || !self.nodes.is_disjoint(&other.nodes);
-        let is_block = |it: &Volume| it.is_device() || it.capabilities().is_brokered;
+        let is_block = |it: &Volume| it.kind().is_block_storage();
         is_block(self) && is_block(other) && meet && told(self) == told(other)
     }
-}
-
-/// Whether a volume of that address is a device.
-pub(crate) fn is_device(url: &str) -> bool {
-    url.starts_with("dev:")
 }
 
 /// The name of a device volume's only disk.

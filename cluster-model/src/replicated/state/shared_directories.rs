@@ -4,12 +4,12 @@
 
 use crate::feature_levels::WATCHDOGS;
 use crate::ids::NodeId;
-use crate::replicated::state::{ClusterState, FenceClass, Vm, Volume};
+use crate::replicated::state::{ClusterState, FenceClass, Vm, Volume, VolumeKind};
 
 impl ClusterState {
     /// The directory of a volume that more than one node writes to.
     pub fn shared_directory<'a>(&self, volume: &'a Volume) -> Option<&'a str> {
-        let directory = volume.url.strip_prefix("dir:")?;
+        let directory = volume.directory_path()?;
         let reach = self.nodes.keys().filter(|node| volume.reaches(**node));
         (reach.count() > 1).then_some(directory)
     }
@@ -17,7 +17,7 @@ impl ClusterState {
     /// Returns a volume's effective fence class. A shared directory has class `time` if every node that reaches it has
     /// a watchdog.
     pub fn fence_of(&self, volume: &Volume) -> FenceClass {
-        if self.level < WATCHDOGS || !volume.url.starts_with("dir:") {
+        if self.level < WATCHDOGS || volume.kind() != VolumeKind::Directory {
             return volume.fence;
         }
         let has_watchdog = |node: &NodeId| self.nodes[node].facts.watchdog;

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cluster_model::replicated::level::STORAGE_ACCOUNTS;
 use cluster_model::replicated::state::SignInMethod;
-use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId};
+use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId, VolumeKind};
 use proto::admin::StorageCredentials;
 use proto::broker::{Account, ListedDisk, SignInReply, SignInRequest, account::Secret};
 use storage_disk::volume::{SessionUrl, VolumeUrl};
@@ -27,7 +27,7 @@ pub(in crate::admin) fn parse(
     let given = credentials.unwrap_or_default();
     let url = match url.parse::<VolumeUrl>() {
         Ok(url) => url.session(),
-        Err(error) if url.starts_with("smb:") || url.starts_with("rbd:") => {
+        Err(error) if VolumeKind::of(url).has_account() => {
             return Err(invalid(error.to_string()));
         }
         // The probe reports any other malformed address, with the error code that scripts know.

@@ -48,7 +48,7 @@ impl Broker {
         let volumes = files
             .iter()
             .filter_map(|file| state.volumes.get(&file.volume));
-        let luns = volumes.filter(|volume| volume.capabilities().needs_broker());
+        let luns = volumes.filter(|volume| volume.kind().needs_broker());
         let settle_ms = luns.map(|lun| lun.late_write_ms(&state.settings)).max();
         let eviction = settle_ms.map(|ms| EVICTION_TIMEOUT + Duration::from_millis(ms.into()));
         let within = CLAIM_TIMEOUT + eviction.unwrap_or_default();

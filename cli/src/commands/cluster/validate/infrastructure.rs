@@ -1,6 +1,6 @@
 //! Runs the host checks of each node, and the fence test of each volume.
 
-use cluster_model::{Capabilities, FenceClass};
+use cluster_model::{Capabilities, FenceClass, VolumeKind};
 use proto::admin::{
     FindingState, NodeCheckRequest, NodeState, NodeView, VolumeCheckRequest, VolumeView,
 };
@@ -118,13 +118,10 @@ fn evaluate_fence(recorded: &VolumeView, tested: &VolumeView) -> Finding {
                 "the server does not fence former owners; these tests failed: {}",
                 failures.join("; ")
             ),
-            &match Capabilities::of(&recorded.url, FenceClass::None).is_brokered {
-                true => {
-                    format!("enable SCSI-3 persistent reservations on the array, then {record}")
-                }
-                false => format!(
-                    "export it with sync and root_squash, without all_squash, then {record}"
-                ),
+            &if VolumeKind::of(&recorded.url).has_lun_server() {
+                format!("enable SCSI-3 persistent reservations on the array, then {record}")
+            } else {
+                format!("export it with sync and root_squash, without all_squash, then {record}")
             },
         )
     } else if tested.fence_class != recorded.fence_class || tested.settle_ms > recorded.settle_ms {

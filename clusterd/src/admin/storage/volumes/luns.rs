@@ -119,7 +119,7 @@ pub(super) async fn certify_moved(
     let is_same_device = before.zip(after).is_some_and(|(before, after)| {
         before == after || (before.id.is_some() && before.id == after.id)
     });
-    match [known, moved].map(|it| it.capabilities().is_brokered) {
+    match [known, moved].map(|it| it.kind().has_lun_server()) {
         // This host's broker has the device open, so it cannot be tested as a new one.
         [true, true] if is_same_device => Ok((known.fence, known.settle_ms, String::new())),
         [true, false] => {

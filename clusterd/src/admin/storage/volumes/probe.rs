@@ -1,5 +1,6 @@
 //! Decides from a probe whether the cluster can use a volume, and advises the administrator if not.
 
+use cluster_model::VolumeKind;
 use proto::broker::VolumeProbe;
 use storage_disk::volume::VolumeUrl;
 use tonic::{Code, Status};
@@ -29,7 +30,7 @@ pub(in crate::admin) fn check_probe(
         ));
     }
     let is_foreign = !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id;
-    if is_foreign && url.starts_with("rbd:") {
+    if is_foreign && VolumeKind::of(url) == VolumeKind::Rbd {
         let message = format!(
             "{url} is a volume of another cluster ({}); if that is a remote that shares it, add --shared-by REMOTE; if it is permanently gone and you need its VMs, create a cluster with: clusterctl cluster init NAME --takes-over URL; otherwise use another pool or namespace",
             probe.owner_cluster_id
