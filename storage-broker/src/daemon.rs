@@ -25,7 +25,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::nfs::FileHandle;
 use storage_disk::relay::parse_ticket;
 use storage_disk::store::{Adopted, DiskToDelete, NewDisk, Source, Store, VolumeError, VolumeRef};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 /// The limit on tickets per request. There is one for each pair of volume and node.
 const RELAYED_MAX: usize = 4096;
@@ -155,10 +155,10 @@ impl Broker for BrokerService {
             request.broker_uid,
         )
         .map_err(to_status)?;
-        if let Some(url) = volume.url.lun() {
+        if let VolumeAddress::Lun(url) = volume.url.address() {
             return Ok(Response::new(self.luns.probe(url).await));
         }
-        if let Some(url) = volume.url.session() {
+        if let VolumeAddress::Session(url) = volume.url.address() {
             return Ok(Response::new(match self.luns.session_server(&url) {
                 Ok(server) => server.probe().await,
                 Err(status) => wire::VolumeProbe {
@@ -169,7 +169,8 @@ impl Broker for BrokerService {
         }
         let offers_tls = request.ask_tls && self.store.offers_tls(&volume).await;
         let looked = async {
-            let is_new = matches!(&volume.url, VolumeUrl::Device(url) if url.id.is_none());
+            let is_new =
+                matches!(volume.url.address(), VolumeAddress::Device(url) if url.id.is_none());
             let volume = if request.root_in_clear || is_new {
                 self.store.pin(&volume).await?
             } else {
@@ -218,7 +219,7 @@ impl Broker for BrokerService {
         if request.volume_uuid.is_empty() || request.volume_uuid.len() > 100 {
             return Err(Status::invalid_argument("the request has no volume ID"));
         }
-        if let Some(url) = volume.url.lun() {
+        if let VolumeAddress::Lun(url) = volume.url.address() {
             let adopted = self.luns.adopt(
                 url,
                 (&volume.cluster_id, request.volume_uuid),
@@ -235,7 +236,7 @@ impl Broker for BrokerService {
                 "the volume ID may contain only letters, digits and `-`",
             ));
         }
-        if let Some(url) = volume.url.session() {
+        if let VolumeAddress::Session(url) = volume.url.address() {
             let wanted = storage_disk::volume::Identity {
                 cluster_id: volume.cluster_id,
                 volume_uuid: request.volume_uuid,
@@ -379,7 +380,7 @@ impl Broker for BrokerService {
             file: (!file.is_empty()).then(|| FileHandle(file.into())),
             token: match request.token {
                 // An adopted image or file has no token until a VM claims it.
-                0 if volume.url.session().is_some() => Token::NONE,
+                0 if volume.url.kind().has_account() => Token::NONE,
                 value => token(value)?,
             },
             since: Token(request.since),
@@ -587,11 +588,14 @@ impl Broker for BrokerService {
         let mut admitted = Admitted::new();
         for relayed in request.relayed {
             let ticket = parse_ticket(&relayed.ticket).ok_or_else(|| bad("a malformed ticket"))?;
-            let url = relayed.url.parse::<VolumeUrl>();
+            let url = relayed.url.parse::<VolumeAddress>();
             let target = match url.map_err(|error| to_status(VolumeError::Url(error)))? {
-                VolumeUrl::Nfs(url) => url.host,
-                url if url.is_served() => url.to_string(),
-                _ => return Err(bad("a volume that has no server")),
+                VolumeAddress::Nfs(url) => url.host,
+                VolumeAddress::Session(url) => url.to_string(),
+                VolumeAddress::Lun(url) => url.to_string(),
+                VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {
+                    return Err(bad("a volume that has no server"));
+                }
             };
             admitted.insert(ticket, target);
         }

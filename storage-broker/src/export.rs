@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_model::VolumeKind;
 use cluster_model::ids::Token;
 use cluster_model::replicated::state::split_map_path;
 use cluster_model::storage::file_names::is_snapshot_file_of;
@@ -24,7 +25,7 @@ use storage_disk::disk::{
     CALL_TIMEOUT, Disk, DiskSpec, DiskState, DrainError, Drained, OpenError, RekeyReason, open_disk,
 };
 use storage_disk::store::{Store, VolumeError, VolumeRef};
-use storage_disk::volume::{DiskPath, VolumeUrl};
+use storage_disk::volume::DiskPath;
 use user_text::file;
 
 use crate::offline::{self, OfflineVolume};
@@ -154,7 +155,7 @@ pub async fn export(
     };
     let url = user_text::volume::url(&args.volume);
     let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
-    if volume.url.lun().is_some() && !args.read_only {
+    if volume.url.kind().has_lun_server() && !args.read_only {
         return Err(offline::read_only(&volume.url).into());
     }
     let offline = OfflineVolume::open(volume).await?;
@@ -236,8 +237,7 @@ struct TokenCheck {
 
 impl TokenCheck {
     fn new(offline: &OfflineVolume, args: &ExportArgs) -> Result<TokenCheck, ExportError> {
-        if matches!(offline.volume.url, VolumeUrl::Nfs(_)) && offline.volume.broker_uid == args.uid
-        {
+        if offline.volume.url.kind() == VolumeKind::Nfs && offline.volume.broker_uid == args.uid {
             return Err(ExportError::OwnersUid { uid: args.uid });
         }
         Ok(TokenCheck {

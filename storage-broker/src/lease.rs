@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
+use cluster_model::VolumeKind;
 use host_util::clock::boottime_ns;
 use host_util::lock::MutexExt;
 use storage_disk::disk::WriteGuard;
@@ -78,7 +79,7 @@ pub(crate) struct WriteLease {
 impl WriteLease {
     /// Makes claims of the file that this call fills wait, if it is in a directory. Other storage fences the call.
     pub(crate) fn delay_claims(&self, volume: &VolumeUrl, path: DiskPath) {
-        if matches!(volume, VolumeUrl::Dir(_)) {
+        if volume.kind() == VolumeKind::Directory {
             let _ = self.filled.set((volume.clone(), path));
         }
     }

@@ -19,7 +19,7 @@ use proto::broker::lun_message::Message;
 use proto::broker::luns_server::{self, LunsServer};
 use storage_disk::dialer::Dialer;
 use storage_disk::relay::Ticket;
-use storage_disk::volume::{LunUrl, VolumeUrl};
+use storage_disk::volume::{LunUrl, VolumeAddress};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -126,14 +126,16 @@ impl Luns {
                 .as_ref()
                 .is_some_and(|it| it.fence_class == FenceClass::Reservation.as_str());
             let volume = crate::parse::volume(lun.volume.clone())?;
-            if let Some(url) = volume.url.session() {
-                listed.push((url, lun));
-                continue;
-            }
-            let url = volume
-                .url
-                .lun()
-                .ok_or_else(|| Status::invalid_argument("the volume is not a LUN"))?;
+            let url = match volume.url.address() {
+                VolumeAddress::Lun(url) => url,
+                VolumeAddress::Session(url) => {
+                    listed.push((url, lun));
+                    continue;
+                }
+                VolumeAddress::Nfs(_) | VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {
+                    return Err(Status::invalid_argument("the volume is not a LUN"));
+                }
+            };
             let source = Source {
                 format: format(&url, &volume.cluster_id, &lun.volume_uuid)?,
                 url,
@@ -228,7 +230,7 @@ impl Luns {
         };
         let device = self.device(source.url.clone(), source.format);
         let server = LunServer::start(Arc::new(device), source.format, Arc::new(ledger));
-        tracing::info!(volume = %VolumeUrl::from(source.url.clone()), "attaching a LUN");
+        tracing::info!(volume = %source.url, "attaching a LUN");
         self.servers
             .luns
             .locked()

@@ -16,7 +16,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::lun::wire::Failure;
 use storage_disk::relay::{self, Ticket};
 use storage_disk::store::{Store, VolumeError, VolumeRef};
-use storage_disk::volume::{LunUrl, VolumeUrl};
+use storage_disk::volume::{LunUrl, VolumeAddress, VolumeUrl};
 use user_text::escape;
 
 pub use self::credentials::CredentialFiles;
@@ -85,12 +85,13 @@ async fn with_lun<T: Send + 'static>(
 impl OfflineVolume {
     /// Reads the volume's identity. A LUN is scanned, and can only be read.
     pub async fn open(volume: VolumeRef) -> Result<OfflineVolume, VolumeError> {
-        if let Some(url) = volume.url.lun() {
-            return OfflineVolume::open_lun(volume, url).await;
-        }
-        if volume.url.session().is_some() {
-            let advice = "its disks are ordinary files or images, so read them with smbclient or `rbd export`";
-            return Err(failed(&volume.url, "export it without a cluster", &advice));
+        match volume.url.address() {
+            VolumeAddress::Lun(url) => return OfflineVolume::open_lun(volume, url).await,
+            VolumeAddress::Session(_) => {
+                let advice = "its disks are ordinary files or images, so read them with smbclient or `rbd export`";
+                return Err(failed(&volume.url, "export it without a cluster", &advice));
+            }
+            VolumeAddress::Nfs(_) | VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {}
         }
         let found = Store::new(Dialer::default()).probe(&volume).await?;
         Ok(OfflineVolume {
@@ -109,7 +110,7 @@ impl OfflineVolume {
         volume: VolumeRef,
         credentials: &CredentialFiles,
     ) -> Result<OfflineVolume, VolumeError> {
-        let Some(url) = volume.url.session() else {
+        let VolumeAddress::Session(url) = volume.url.address() else {
             return OfflineVolume::open(volume).await;
         };
         let refused = |error: &dyn std::fmt::Display| failed(&url, "sign in", error);
@@ -200,10 +201,10 @@ pub async fn check_lun(device: &str) -> Result<LunReport, VolumeError> {
     let path = device.strip_prefix("lun:").unwrap_or(device);
     let path =
         std::path::absolute(path).map_err(|error| failed(&device, "read the LUN", &error))?;
-    let url: VolumeUrl = format!("lun:{}", path.display()).parse()?;
-    let url = url
-        .lun()
-        .ok_or_else(|| failed(&url, "read the LUN", &"it is not a LUN"))?;
+    let address: VolumeAddress = format!("lun:{}", path.display()).parse()?;
+    let VolumeAddress::Lun(url) = address else {
+        return Err(failed(&address, "read the LUN", &"it is not a LUN"));
+    };
     let scanned = with_lun(&url, |lun, identity| {
         Ok((identity, lun.read_segment_count()?, lun.scan()?))
     });

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use cluster_model::VolumeKind;
 use cluster_model::ids::Token;
 use host_util::lock::{LockResultExt, MutexExt};
 use storage_disk::dialer::Dialer;
@@ -9,7 +10,6 @@ use storage_disk::disk::{
     Disk, DiskSpec, DiskState, DiskStatus, LocalDisk, open_disk_beside_owner,
 };
 use storage_disk::store::{Store, VolumeRef};
-use storage_disk::volume::VolumeUrl;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -87,8 +87,8 @@ impl<'b> Opener<'b> {
             relay: self.volume.relay.clone(),
             ..DiskSpec::new(self.volume.url.clone(), path, self.uid, under)
         };
-        let opened = match (&self.lease, &spec.volume) {
-            (Some(lease), VolumeUrl::Dir(_)) => LocalDisk::open(&spec)
+        let opened = match (&self.lease, spec.volume.kind()) {
+            (Some(lease), VolumeKind::Directory) => LocalDisk::open(&spec)
                 .await
                 .map(|disk| Arc::new(disk.guarded_by(lease.clone())) as Arc<dyn Disk>),
             _ => open_disk_beside_owner(&spec, self.dialer).await,

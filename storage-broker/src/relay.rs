@@ -20,7 +20,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::lun::wire;
 use storage_disk::relay::{ALPN, NAME, REQUEST_BYTES, TICKET_BYTES, Ticket};
 use storage_disk::tls::{Stream, provider};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, watch};
@@ -314,7 +314,7 @@ async fn establish(
     let port = u16::from_be_bytes([port[0], port[1]]);
     let host = admitted.borrow().get(&own).cloned();
     let connected = match &host {
-        Some(url) if url.parse::<VolumeUrl>().is_ok() => {
+        Some(url) if url.parse::<VolumeAddress>().is_ok() => {
             match (luns.get(url), luns.sessions.locked().get(url)) {
                 _ if ![wire::LOCAL, wire::REMOTE].contains(&port) => Err("unknown protocol".into()),
                 (Some(lun), _) => Ok(Server::Lun(lun, port)),

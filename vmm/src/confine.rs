@@ -163,14 +163,17 @@ fn with_threads(measures: &[Measure], wide_thread: Option<&str>) -> Vec<Measure>
 
 /// Returns whether the monitor may need DNS.
 fn needs_names(spec: &ValidatedSpec) -> bool {
-    use storage_disk::volume::VolumeUrl;
+    use storage_disk::volume::VolumeAddress;
     let named = |host: &str| {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         bare.parse::<std::net::IpAddr>().is_err()
     };
-    let volumes = spec.disks().iter().any(|disk| match &disk.volume {
-        VolumeUrl::Nfs(url) => named(&url.host),
-        VolumeUrl::Dir(_) | VolumeUrl::Device(_) => false,
+    let volumes = spec.disks().iter().any(|disk| match disk.volume.address() {
+        VolumeAddress::Nfs(url) => named(&url.host),
+        VolumeAddress::Session(_)
+        | VolumeAddress::Lun(_)
+        | VolumeAddress::Device(_)
+        | VolumeAddress::Directory(_) => false,
     });
     volumes || crate::telemetry::exports()
 }

@@ -109,7 +109,10 @@ impl VolumeFiles {
         open.arrives = false;
         if let Some(ways) = ways {
             // A brokered volume has no direct route, so a list without it is outdated.
-            let known = open.relay.take().filter(|_| open.volume.is_brokered());
+            let known = open
+                .relay
+                .take()
+                .filter(|_| open.volume.kind().needs_broker());
             open.relay = ways.get(&open.volume).cloned().or(known);
         }
         self.open_as(known.thread.as_ref(), &open).await
@@ -125,7 +128,7 @@ impl VolumeFiles {
         thread: Option<&DiskThread>,
         open: &DiskSpec,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        let file = match open.volume.is_served() {
+        let file = match open.volume.kind().is_served() {
             true => None,
             false => {
                 let file = self.handed.take(open.path.as_str());

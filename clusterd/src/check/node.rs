@@ -11,7 +11,7 @@ use proto::machine_file::Measure;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{HostFactsReply, HostFactsRequest};
 
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 use super::confinement::{self, Seen};
 use super::host::{self, Cpu, HostFacts};
@@ -125,7 +125,7 @@ pub async fn check(
     findings.extend(volumes);
     let fenced = luns::of_node(&state, me.node).filter(|it| it.fence.is_enforced());
     let devices = fenced.filter_map(|volume| {
-        let lun = volume.url.parse::<VolumeUrl>().ok()?.lun()?;
+        let lun = volume.url.parse::<VolumeAddress>().ok()?.into_lun()?;
         Some((volume.name.to_string(), lun.device.path))
     });
     findings.extend(super::multipath::findings(&Vec::from_iter(devices)));

@@ -10,7 +10,7 @@ use futures::future::select_ok;
 use proto::broker::{self as wire, account::Secret};
 use proto::peer::AccountKeyRequest;
 use proto::peer::peer_client::PeerClient;
-use storage_disk::volume::{SessionUrl, VolumeUrl};
+use storage_disk::volume::{SessionUrl, VolumeAddress};
 
 use crate::certificates::CertificateStore;
 use crate::log::Log;
@@ -76,7 +76,7 @@ pub(crate) fn for_address(
     url: &str,
 ) -> io::Result<Option<wire::Account>> {
     let server = |url: &str| {
-        Some(match url.parse::<VolumeUrl>().ok()?.session()? {
+        Some(match url.parse::<VolumeAddress>().ok()?.into_session()? {
             SessionUrl::Smb(url) => (Some((url.host.to_lowercase(), url.port)), url.kdcs),
             SessionUrl::Rbd(url) => (None, url.monitors),
         })

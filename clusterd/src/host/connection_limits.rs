@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use cluster_model::{ClusterState, VolumeId};
 use storage_disk::dialer::reserved;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 /// The default of nfs-utils 2.6.
 const DEFAULT_THREADS: usize = 8;
@@ -48,8 +48,11 @@ pub fn report(state: &ClusterState, url: &str) -> String {
 
 fn server(url: &str) -> Option<String> {
     match url.parse().ok()? {
-        VolumeUrl::Nfs(url) => Some(url.host),
-        VolumeUrl::Dir(_) | VolumeUrl::Device(_) => None,
+        VolumeAddress::Nfs(url) => Some(url.host),
+        VolumeAddress::Session(_)
+        | VolumeAddress::Lun(_)
+        | VolumeAddress::Device(_)
+        | VolumeAddress::Directory(_) => None,
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use cluster_model::ClusterState;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use storage_disk::dialer::{Dialer, reserved};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -114,7 +114,7 @@ fn permitted<'a>(
         .ok()
         .filter(|port| reserved::applies_to(*port))?;
     let known =
-        volumes.any(|url| matches!(url.parse(), Ok(VolumeUrl::Nfs(url)) if url.host == host));
+        volumes.any(|url| matches!(url.parse(), Ok(VolumeAddress::Nfs(url)) if url.host == host));
     known.then(|| (host.to_owned(), port))
 }
 

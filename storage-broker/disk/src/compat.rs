@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::disk::DiskError;
 use crate::snapshot::{CowDisk, SnapshotView, ViewError, WritePause};
 use crate::store::VolumeError;
+use crate::volume::{LunUrl, SessionUrl, VolumeUrl};
 use crate::watched::{DirtyBitmap, WatchedDisk};
 
 impl CowDisk {
@@ -30,6 +31,28 @@ impl VolumeError {
     #[doc(hidden)]
     pub fn is_silence(&self) -> bool {
         self.is_unreachable()
+    }
+}
+
+impl VolumeUrl {
+    #[doc(hidden)]
+    pub fn lun(&self) -> Option<LunUrl> {
+        self.address().into_lun()
+    }
+
+    #[doc(hidden)]
+    pub fn session(&self) -> Option<SessionUrl> {
+        self.address().into_session()
+    }
+
+    #[doc(hidden)]
+    pub fn is_brokered(&self) -> bool {
+        self.kind().needs_broker()
+    }
+
+    #[doc(hidden)]
+    pub fn is_served(&self) -> bool {
+        self.kind().is_served()
     }
 }
 

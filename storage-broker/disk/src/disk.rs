@@ -42,10 +42,10 @@ use crate::dialer::Dialer;
 use crate::nfs::Status;
 use crate::relay::Relay;
 use crate::tls::ClientTls;
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress, VolumeUrl};
 
 use brokered::BrokeredDisk;
-pub(crate) use brokered::dial as dial_lun;
+pub(crate) use brokered::dial as dial_broker;
 pub use fenced::FencedDisk;
 pub use local::{LocalDisk, LocalFile, WriteGuard};
 pub use open::OpenError;
@@ -377,16 +377,18 @@ pub trait Disk: Send + Sync + fmt::Debug {
 /// Opens a disk on any kind of volume. The disk is not held. Opening changes nothing on the volume, because a
 /// migration's destination opens disks before it owns them.
 pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>, OpenError> {
-    match &spec.volume {
-        volume if volume.is_brokered() => {
+    match &spec.volume.address() {
+        VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
             Ok(Arc::new(BrokeredDisk::open(spec, dialer, false).await?))
         }
-        VolumeUrl::Nfs(url) => {
+        VolumeAddress::Nfs(url) => {
             let dialer = dialer.with_tls(spec.tls.clone());
             let dialer = dialer.through(spec.relay.clone());
             Ok(Arc::new(FencedDisk::open(url, spec, &dialer).await?))
         }
-        VolumeUrl::Dir(_) | VolumeUrl::Device(_) => Ok(Arc::new(LocalDisk::open(spec).await?)),
+        VolumeAddress::Directory(_) | VolumeAddress::Device(_) => {
+            Ok(Arc::new(LocalDisk::open(spec).await?))
+        }
     }
 }
 
@@ -396,9 +398,10 @@ pub async fn open_disk_beside_owner(
     spec: &DiskSpec,
     dialer: &Dialer,
 ) -> Result<Arc<dyn Disk>, OpenError> {
-    match spec.volume.is_brokered() {
-        true => Ok(Arc::new(BrokeredDisk::open(spec, dialer, true).await?)),
-        false => open_disk(spec, dialer).await,
+    if spec.volume.kind().needs_broker() {
+        Ok(Arc::new(BrokeredDisk::open(spec, dialer, true).await?))
+    } else {
+        open_disk(spec, dialer).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Talks to the storage broker that serves a shared LUN: this host's, or a coordinator's if this host has no path.
+//! Talks to the storage broker that serves a LUN, share or pool: this host's, or a coordinator's if this host has no path.
 
 pub(crate) mod connection;
 pub mod wire;

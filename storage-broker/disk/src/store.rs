@@ -4,6 +4,7 @@
 
 mod backend;
 mod backups;
+mod brokered;
 mod copy;
 mod create;
 mod data_map;
@@ -14,13 +15,13 @@ pub mod files;
 mod heartbeats;
 pub(crate) mod image;
 mod listing;
-mod lun;
 mod nfs;
 mod space;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use cluster_model::VolumeKind;
 use cluster_model::ids::Token;
 use futures::future::join_all;
 use host_util::lock::MutexExt;
@@ -31,7 +32,9 @@ use crate::disk::Disk;
 use crate::nfs::{FileHandle, NfsClient, NfsError};
 use crate::relay::Relay;
 use crate::tls::ClientTls;
-use crate::volume::{DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeUrl, VolumeUrlError};
+use crate::volume::{
+    DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeAddress, VolumeUrl, VolumeUrlError,
+};
 
 pub use backups::StoredBackup;
 pub use data_map::DataMap;
@@ -76,7 +79,7 @@ impl VolumeRef {
             return Err(VolumeError::NoClusterId);
         }
         // Servers squash 0 to 65534, and `u32::MAX` means "no change".
-        if matches!(url, VolumeUrl::Nfs(_)) && matches!(broker_uid, 0 | 65534 | u32::MAX) {
+        if url.kind() == VolumeKind::Nfs && matches!(broker_uid, 0 | 65534 | u32::MAX) {
             return Err(VolumeError::BrokerUid { uid: broker_uid });
         }
         Ok(VolumeRef {
@@ -212,13 +215,15 @@ impl Store {
     }
 
     fn open(&self, volume: &VolumeRef) -> Arc<dyn Volume> {
-        match &volume.url {
-            url if url.is_brokered() => Arc::new(lun::LunVolume::new(volume, &self.dialer)),
-            VolumeUrl::Dir(directory) => {
-                Arc::new(dir::DirVolume::new(directory.clone(), volume.clone()))
+        match volume.url.address() {
+            VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
+                Arc::new(brokered::BrokeredVolume::new(volume, &self.dialer))
             }
-            VolumeUrl::Device(url) => Arc::new(device::DeviceVolume::new(url.clone())),
-            VolumeUrl::Nfs(url) => self.open_export(volume, url),
+            VolumeAddress::Directory(directory) => {
+                Arc::new(dir::DirVolume::new(directory, volume.clone()))
+            }
+            VolumeAddress::Device(url) => Arc::new(device::DeviceVolume::new(url)),
+            VolumeAddress::Nfs(url) => self.open_export(volume, &url),
         }
     }
 
@@ -250,7 +255,7 @@ impl Store {
     /// server. This is therefore done only once, when an administrator adds the volume and sees the result.
     pub async fn pin(&self, volume: &VolumeRef) -> Result<VolumeRef, VolumeError> {
         Ok(VolumeRef {
-            url: self.open(volume).pinned_url().await?,
+            url: self.open(volume).pinned_url().await?.into(),
             ..volume.clone()
         })
     }

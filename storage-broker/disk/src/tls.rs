@@ -26,7 +26,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
-use crate::volume::{NfsTls, VolumeUrl};
+use crate::volume::{NfsTls, VolumeAddress, VolumeUrl};
 
 pub(crate) mod handshake;
 pub mod starttls;
@@ -123,8 +123,8 @@ impl ClientTls {
         url: &VolumeUrl,
         authority: &str,
     ) -> Result<Option<ClientTls>, ClientTlsError> {
-        let why = match url {
-            VolumeUrl::Nfs(url) => match (url.tls, authority.is_empty()) {
+        let why = match url.address() {
+            VolumeAddress::Nfs(url) => match (url.tls, authority.is_empty()) {
                 (Some(NfsTls::Require), true) => return Err(ClientTlsError::NoAuthority),
                 (Some(NfsTls::Off) | None, true) => return Ok(None),
                 (Some(NfsTls::Require) | None, false) => {
@@ -133,10 +133,10 @@ impl ClientTls {
                 }
                 (Some(NfsTls::Off), false) => "whose address has `tls=off`",
             },
-            VolumeUrl::Dir(_) | VolumeUrl::Device(_) if authority.is_empty() => return Ok(None),
-            VolumeUrl::Dir(_) => "that is a directory",
-            _ if url.session().is_some() => "that is not an NFS volume",
-            VolumeUrl::Device(_) => "that is a device",
+            _ if authority.is_empty() => return Ok(None),
+            VolumeAddress::Directory(_) => "that is a directory",
+            VolumeAddress::Session(_) => "that is not an NFS volume",
+            VolumeAddress::Lun(_) | VolumeAddress::Device(_) => "that is a device",
         };
         Err(ClientTlsError::Pointless { why })
     }

@@ -1,15 +1,18 @@
 //! Volume addresses, the identity file that ties a volume to a cluster, and disk paths.
 
 mod lun_url;
+mod released_url;
 mod session_url;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use cluster_model::VolumeKind;
 use serde::{Deserialize, Serialize};
 
 pub use self::lun_url::LunUrl;
+pub use self::released_url::VolumeUrl;
 pub use self::session_url::{RbdUrl, SessionUrl, SmbUrl};
 
 /// The default NFS port.
@@ -26,15 +29,47 @@ pub(crate) const RESERVED_PREFIX: &str = ".baton-";
 
 /// A parsed volume address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum VolumeUrl {
+pub enum VolumeAddress {
     /// An NFSv3 export.
     Nfs(NfsUrl),
-    /// A directory of this host: a local disk, or a mount that several nodes have.
-    Dir(PathBuf),
-    /// A whole block device of this host: a local disk, or one of a SAN that several nodes see.
-    ///
-    /// Check [`VolumeUrl::is_brokered`] first, because the `path` of such a volume is not a file name.
+    /// An SMB share or RBD pool, to which the storage broker signs in.
+    Session(SessionUrl),
+    /// A shared block device whose I/O the storage broker performs.
+    Lun(LunUrl),
+    /// An unfenced block device that a monitor opens: a local disk, or one of a SAN that several nodes see.
     Device(DeviceUrl),
+    /// A directory of this host: a local disk, or a mount that several nodes have.
+    Directory(PathBuf),
+}
+
+impl VolumeAddress {
+    pub fn kind(&self) -> VolumeKind {
+        match self {
+            Self::Nfs(_) => VolumeKind::Nfs,
+            Self::Session(SessionUrl::Smb(_)) => VolumeKind::Smb,
+            Self::Session(SessionUrl::Rbd(_)) => VolumeKind::Rbd,
+            Self::Lun(url) if url.is_whole => VolumeKind::ReservedDevice,
+            Self::Lun(_) => VolumeKind::Lun,
+            Self::Device(_) => VolumeKind::Device,
+            Self::Directory(_) => VolumeKind::Directory,
+        }
+    }
+
+    /// Returns the address of an SMB share or RBD pool.
+    pub fn into_session(self) -> Option<SessionUrl> {
+        match self {
+            Self::Session(url) => Some(url),
+            Self::Nfs(_) | Self::Lun(_) | Self::Device(_) | Self::Directory(_) => None,
+        }
+    }
+
+    /// Returns the address of a block device whose I/O the storage broker performs.
+    pub fn into_lun(self) -> Option<LunUrl> {
+        match self {
+            Self::Lun(url) => Some(url),
+            Self::Nfs(_) | Self::Session(_) | Self::Device(_) | Self::Directory(_) => None,
+        }
+    }
 }
 
 /// A parsed `dev:/dev/PATH[?id=ID]` address.
@@ -106,7 +141,7 @@ pub struct VolumeUrlError {
     pub problem: String,
 }
 
-impl FromStr for VolumeUrl {
+impl FromStr for VolumeAddress {
     type Err = VolumeUrlError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -176,7 +211,7 @@ enum UrlProblem {
     Port(String),
 }
 
-fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
+fn parse(text: &str) -> Result<VolumeAddress, UrlProblem> {
     if text.len() > URL_BYTES_MAX {
         return Err(UrlProblem::TooLong);
     }
@@ -194,16 +229,16 @@ fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
         {
             return Err(UrlProblem::ParentInDirectory);
         }
-        return Ok(VolumeUrl::Dir(path));
+        return Ok(VolumeAddress::Directory(path));
     }
     if let Some(url) = session_url::parse(text) {
-        return url.map(VolumeUrl::from);
+        return url.map(VolumeAddress::Session);
     }
     if let Some(lun) = lun_url::parse(text) {
-        return lun.map(VolumeUrl::from);
+        return lun.map(VolumeAddress::Lun);
     }
     if let Some(rest) = text.strip_prefix("dev:") {
-        return parse_device(rest).map(VolumeUrl::Device);
+        return parse_device(rest).map(VolumeAddress::Device);
     }
     let Some(rest) = text.strip_prefix("nfs://") else {
         return Err(UrlProblem::Scheme);
@@ -235,7 +270,7 @@ fn parse(text: &str) -> Result<VolumeUrl, UrlProblem> {
             _ => return Err(UrlProblem::UnknownOption(pair.to_owned())),
         }
     }
-    Ok(VolumeUrl::Nfs(NfsUrl {
+    Ok(VolumeAddress::Nfs(NfsUrl {
         host,
         port,
         mount_port,
@@ -330,18 +365,14 @@ fn parse_port(text: &str) -> Result<u16, UrlProblem> {
     }
 }
 
-impl fmt::Display for VolumeUrl {
+impl fmt::Display for VolumeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(lun) = self.lun() {
-            return lun.fmt(f);
-        }
-        if let Some(url) = self.session() {
-            return url.fmt(f);
-        }
         match self {
-            VolumeUrl::Nfs(url) => url.fmt(f),
-            VolumeUrl::Dir(path) => write!(f, "dir:{}", path.display()),
-            VolumeUrl::Device(url) => {
+            VolumeAddress::Nfs(url) => url.fmt(f),
+            VolumeAddress::Session(url) => url.fmt(f),
+            VolumeAddress::Lun(url) => url.fmt(f),
+            VolumeAddress::Directory(path) => write!(f, "dir:{}", path.display()),
+            VolumeAddress::Device(url) => {
                 write!(f, "dev:{}", url.path.display())?;
                 url.id.iter().try_for_each(|id| write!(f, "?id={id}"))
             }

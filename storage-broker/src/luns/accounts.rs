@@ -8,7 +8,7 @@ use host_util::lock::MutexExt;
 use proto::broker as wire;
 use proto::broker::lun_message::Message;
 use storage_disk::relay::Ticket;
-use storage_disk::volume::{SessionUrl, VolumeUrl};
+use storage_disk::volume::{SessionUrl, VolumeAddress};
 use tonic::Status;
 
 use super::Luns;
@@ -94,9 +94,11 @@ impl Luns {
         &self,
         request: wire::SignInRequest,
     ) -> Result<wire::SignInReply, Status> {
-        let url = request.url.parse::<VolumeUrl>();
+        let url = request.url.parse::<VolumeAddress>();
         let url = url.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let url = (url.session()).ok_or_else(|| Status::invalid_argument("it has no accounts"))?;
+        let url = url
+            .into_session()
+            .ok_or_else(|| Status::invalid_argument("it has no accounts"))?;
         let server = Arc::new(SessionServer::new(url.clone(), self.origin.clone()));
         server.set_account(&request.account.unwrap_or_default());
         let checked = server.check_account(request.writes).await;

@@ -4,7 +4,7 @@ use cluster_model::remote::{RemoteCommand, VolumeOwner};
 use cluster_model::{FenceClass, Outcome, Volume, VolumeId};
 use proto::admin::{Done, VolumeAddSharedRequest, VolumeShareRequest, VolumeView};
 use proto::broker::ProbeVolumeRequest;
-use storage_disk::volume::{SessionUrl, VolumeUrl};
+use storage_disk::volume::{SessionUrl, VolumeAddress};
 use tonic::Status;
 
 use super::{RemotesService, peer_named, refused};
@@ -117,9 +117,9 @@ impl RemotesService {
         }
         let session = security
             .url
-            .parse::<VolumeUrl>()
+            .parse::<VolumeAddress>()
             .ok()
-            .and_then(|it| it.session());
+            .and_then(VolumeAddress::into_session);
         let fence = match (shared.fence, session) {
             (FenceClass::GidToken, Some(SessionUrl::Smb(_))) => FenceClass::SmbSession,
             (FenceClass::GidToken, Some(SessionUrl::Rbd(_))) => FenceClass::RbdBlocklist,

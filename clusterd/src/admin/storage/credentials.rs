@@ -7,7 +7,7 @@ use cluster_model::replicated::state::SignInMethod;
 use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId, VolumeKind};
 use proto::admin::StorageCredentials;
 use proto::broker::{Account, ListedDisk, SignInReply, SignInRequest, account::Secret};
-use storage_disk::volume::{SessionUrl, VolumeUrl};
+use storage_disk::volume::{SessionUrl, VolumeAddress};
 use tonic::{Code, Status};
 
 use crate::admin::error::{invalid, rejected, status};
@@ -25,8 +25,8 @@ pub(in crate::admin) fn parse(
     credentials: Option<StorageCredentials>,
 ) -> Result<Option<Account>, Status> {
     let given = credentials.unwrap_or_default();
-    let url = match url.parse::<VolumeUrl>() {
-        Ok(url) => url.session(),
+    let url = match url.parse::<VolumeAddress>() {
+        Ok(url) => url.into_session(),
         Err(error) if VolumeKind::of(url).has_account() => {
             return Err(invalid(error.to_string()));
         }

@@ -1,7 +1,7 @@
 //! Derives a volume's transport security from its URL and CA, and the warnings that `volume add` prints.
 
 use storage_disk::tls::{ClientTls, ClientTlsError};
-use storage_disk::volume::{NfsTls, VolumeUrl};
+use storage_disk::volume::{NfsTls, VolumeAddress};
 
 /// The security settings to record for a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,8 +13,8 @@ pub(in crate::admin) struct Security {
     /// Whether the URL disables TLS.
     off: bool,
     is_nfs: bool,
-    /// The probe adds a device's identity to its URL.
-    pub(in crate::admin) is_device: bool,
+    /// Whether to record the URL that the probe returns, which includes the identity of a block device.
+    pub(in crate::admin) uses_probed_url: bool,
 }
 
 impl Security {
@@ -25,20 +25,24 @@ impl Security {
         url: String,
         authority: &str,
     ) -> Result<Security, ClientTlsError> {
-        let Ok(mut parsed) = url.parse::<VolumeUrl>() else {
+        let Ok(mut parsed) = url.parse::<VolumeAddress>() else {
             return Ok(Security {
                 url,
                 authority: None,
                 off: false,
                 is_nfs: false,
-                is_device: false,
+                uses_probed_url: false,
             });
         };
-        let tls = ClientTls::of_volume(&parsed, authority)?;
-        // The broker finds the server of a share or pool by one spelling.
-        let url = parsed.session().map_or(url, |it| it.to_string());
+        let tls = ClientTls::of_volume(&parsed.clone().into(), authority)?;
+        let (url, uses_probed_url) = match &parsed {
+            // The broker finds the server of a share or pool by one spelling.
+            VolumeAddress::Session(session) => (session.to_string(), true),
+            VolumeAddress::Lun(_) | VolumeAddress::Device(_) => (url, true),
+            VolumeAddress::Nfs(_) | VolumeAddress::Directory(_) => (url, false),
+        };
         let (mut off, mut is_nfs) = (false, false);
-        if let VolumeUrl::Nfs(nfs) = &mut parsed {
+        if let VolumeAddress::Nfs(nfs) = &mut parsed {
             is_nfs = true;
             off = nfs.tls == Some(NfsTls::Off);
             if tls.is_some() {
@@ -51,7 +55,7 @@ impl Security {
             authority: tls.map(|_| authority.to_owned()),
             off,
             is_nfs,
-            is_device: matches!(parsed, VolumeUrl::Device(_)),
+            uses_probed_url,
         })
     }
 

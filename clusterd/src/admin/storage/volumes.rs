@@ -112,7 +112,7 @@ impl AdminService {
         if luns::parse(&security.url).is_some() {
             luns::check_new(&state, self.here()?.1, &probe)?;
         }
-        let url = if request.mount_in_clear || security.is_device {
+        let url = if request.mount_in_clear || security.uses_probed_url {
             probe.url.clone()
         } else {
             security.url.clone()

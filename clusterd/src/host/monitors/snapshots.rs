@@ -118,7 +118,7 @@ impl Monitor {
         let url: VolumeUrl = volume
             .parse()
             .map_err(|error| refused(format!("{error}")))?;
-        if url.is_served() {
+        if url.kind().is_served() {
             return Ok(());
         }
         let path = file.parse().map_err(|error| refused(format!("{error}")))?;

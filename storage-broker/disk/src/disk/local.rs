@@ -30,7 +30,7 @@ use super::{
 use crate::device;
 use crate::latency::LatencyHistogram;
 use crate::nfs::IN_FLIGHT_MAX;
-use crate::volume::VolumeUrl;
+use crate::volume::VolumeAddress;
 
 /// The retry interval after an I/O error, such as a full file system.
 const STALL_PAUSE: Duration = Duration::from_secs(1);
@@ -167,11 +167,10 @@ impl LocalDisk {
 
     /// Opens only the file or device, before a process loses the right to do so. Returns `None` for a served volume. Blocks.
     pub fn open_file(spec: &DiskSpec) -> Result<Option<LocalFile>, OpenError> {
-        match &spec.volume {
-            VolumeUrl::Nfs(_) => Ok(None),
-            volume if volume.is_served() => Ok(None),
-            VolumeUrl::Dir(directory) => open_in(directory, spec).map(Some),
-            VolumeUrl::Device(url) => {
+        match &spec.volume.address() {
+            VolumeAddress::Nfs(_) | VolumeAddress::Session(_) | VolumeAddress::Lun(_) => Ok(None),
+            VolumeAddress::Directory(directory) => open_in(directory, spec).map(Some),
+            VolumeAddress::Device(url) => {
                 let (file, size_bytes) = device::open(url, spec.arrives)?;
                 Ok(Some(LocalFile {
                     file,

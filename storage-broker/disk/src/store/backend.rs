@@ -13,7 +13,7 @@ use super::files::PrivatePath;
 use super::image::Image;
 use super::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe, StoredBackup, VolumeError};
 use crate::nfs::FileHandle;
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 type Result<T> = std::result::Result<T, VolumeError>;
 
@@ -23,7 +23,7 @@ pub(super) trait Volume: Send + Sync {
     async fn probe(&self) -> Result<Probe>;
 
     /// Returns the address with the storage's own identifier in it, if there is one.
-    async fn pinned_url(&self) -> Result<VolumeUrl>;
+    async fn pinned_url(&self) -> Result<VolumeAddress>;
 
     async fn offers_tls(&self) -> bool {
         false

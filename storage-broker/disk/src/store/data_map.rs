@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster_model::VolumeKind;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::files::PrivatePath;
 use super::{Store, VolumeError, VolumeRef};
 use crate::disk::{Disk, DiskError};
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 const DIRECTORY: &str = ".baton-data-maps";
 
@@ -192,7 +193,7 @@ impl Stored {
 
 /// The file of an image's map; `None` if the volume needs none.
 fn map_file(volume: &VolumeRef, image: &DiskPath) -> Option<PrivatePath> {
-    let needs_map = matches!(volume.url, VolumeUrl::Nfs(_)) && !volume.url.is_brokered();
+    let needs_map = volume.url.kind() == VolumeKind::Nfs;
     needs_map.then(|| PrivatePath::parse(&format!("{DIRECTORY}/{image}.map")).ok())?
 }
 
@@ -252,8 +253,8 @@ impl Store {
         volume: &VolumeRef,
         image: &DiskPath,
     ) -> Result<Option<(u64, u64)>, VolumeError> {
-        let (VolumeUrl::Nfs(url), Some((file, stat))) =
-            (&volume.url, self.stat(volume, image).await?)
+        let (VolumeAddress::Nfs(url), Some((file, stat))) =
+            (&volume.url.address(), self.stat(volume, image).await?)
         else {
             return Ok(None);
         };

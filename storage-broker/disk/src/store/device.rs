@@ -9,7 +9,7 @@ use super::backend::{Fence, Files, Volume};
 use super::{Adopted, DiskStat, Probe, VolumeError};
 use crate::device::{self, DeviceError, DeviceInfo};
 use crate::nfs::FileHandle;
-use crate::volume::{DeviceUrl, DiskPath, VolumeUrl};
+use crate::volume::{DeviceUrl, DiskPath, VolumeAddress};
 
 #[derive(Clone, Debug)]
 pub(super) struct DeviceVolume {
@@ -59,10 +59,10 @@ impl Volume for DeviceVolume {
         })
     }
 
-    async fn pinned_url(&self) -> Result<VolumeUrl> {
+    async fn pinned_url(&self) -> Result<VolumeAddress> {
         let mut url = self.url.clone();
         url.id = Some(self.inspect().await?.id);
-        Ok(VolumeUrl::Device(url))
+        Ok(VolumeAddress::Device(url))
     }
 
     /// Checks that the device is unused; no identity is written to it. A globally unique device ID becomes the volume's

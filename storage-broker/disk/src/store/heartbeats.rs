@@ -8,7 +8,7 @@ use host_util::lock::MutexExt;
 
 use super::files::{DIRECTORY_MODE, FILE_MODE};
 use super::{Store, VolumeRef};
-use crate::disk::dial_lun;
+use crate::disk::dial_broker;
 use crate::fence::write_all;
 use crate::heartbeat::{DIRECTORY, HEARTBEAT_BYTES, HeartbeatSlot};
 use crate::lun::connection::Connection;
@@ -16,7 +16,7 @@ use crate::lun::wire::{Failure, Request};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status, mount};
 use crate::on_demand::OnDemand;
-use crate::volume::{NfsUrl, VolumeUrl};
+use crate::volume::{NfsUrl, VolumeAddress};
 
 /// The silence after which a connection is replaced.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,9 +67,14 @@ impl Store {
         if data.len() != HEARTBEAT_BYTES as usize {
             return Err(HeartbeatError::Length(data.len()));
         }
-        match &volume.url {
-            VolumeUrl::Nfs(url) => Ok(self.export(volume, url).await?.write(slot, data).await?),
-            _ => {
+        match &volume.url.address() {
+            VolumeAddress::Nfs(url) => {
+                Ok(self.export(volume, url).await?.write(slot, data).await?)
+            }
+            VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {
+                Err(HeartbeatError::Unsupported)
+            }
+            VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
                 let written = self.ask_broker(volume, Request::WriteHeartbeat(slot), data);
                 written.await.map(drop)
             }
@@ -82,9 +87,12 @@ impl Store {
         volume: &VolumeRef,
         slot: HeartbeatSlot,
     ) -> Result<Option<Bytes>> {
-        let data = match &volume.url {
-            VolumeUrl::Nfs(url) => self.export(volume, url).await?.read(&slot).await?,
-            _ => {
+        let data = match &volume.url.address() {
+            VolumeAddress::Nfs(url) => self.export(volume, url).await?.read(&slot).await?,
+            VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {
+                return Err(HeartbeatError::Unsupported);
+            }
+            VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
                 let read = self.ask_broker(volume, Request::ReadHeartbeat(slot), Bytes::new());
                 read.await?
             }
@@ -97,12 +105,9 @@ impl Store {
     }
 
     async fn ask_broker(&self, volume: &VolumeRef, request: Request, data: Bytes) -> Result<Bytes> {
-        if !volume.url.is_brokered() {
-            return Err(HeartbeatError::Unsupported);
-        }
         let (dialer, relay) = (self.dialer.clone(), volume.relay.clone());
         let connect = async move {
-            let dialed = dial_lun(&dialer, relay.as_ref(), CALL_TIMEOUT).await;
+            let dialed = dial_broker(&dialer, relay.as_ref(), CALL_TIMEOUT).await;
             dialed.map_err(|failure| failure.to_string())
         };
         let brokers = &self.heartbeats.brokers;

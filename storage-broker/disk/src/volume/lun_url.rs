@@ -1,15 +1,11 @@
 //! The addresses of block devices whose I/O each host's storage broker performs.
-//!
-//! [`VolumeUrl`] cannot gain a variant without breaking released programs. These addresses therefore travel in its
-//! `Device` variant, with a prefix that makes the path unusable, so that such a program cannot take a LUN for one disk.
 
 use std::fmt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, PathBuf};
 
-use super::{DeviceUrl, UrlProblem, VolumeUrl, parse_device, split_id};
+use super::{DeviceUrl, UrlProblem, parse_device, split_id};
 
 const LUN_PREFIX: &str = "lun:";
-const WHOLE_PREFIX: &str = "reserved:";
 const FENCE_OPTION: &str = "fence=scsi-pr";
 
 /// A parsed `lun:/PATH[?id=ID]` or `dev:/dev/PATH?[id=ID&]fence=scsi-pr` address.
@@ -40,45 +36,6 @@ fn parse_path(text: &str) -> Result<DeviceUrl, UrlProblem> {
         return Err(UrlProblem::LunPath);
     }
     Ok(DeviceUrl { path, id })
-}
-
-impl From<LunUrl> for VolumeUrl {
-    fn from(LunUrl { device, is_whole }: LunUrl) -> VolumeUrl {
-        let prefix = if is_whole { WHOLE_PREFIX } else { LUN_PREFIX };
-        VolumeUrl::Device(DeviceUrl {
-            path: format!("{prefix}{}", device.path.display()).into(),
-            id: device.id,
-        })
-    }
-}
-
-impl VolumeUrl {
-    /// Returns the address of a block device whose I/O the storage broker performs.
-    pub fn lun(&self) -> Option<LunUrl> {
-        let VolumeUrl::Device(url) = self else {
-            return None;
-        };
-        let text = url.path.to_str()?;
-        let whole = text.strip_prefix(WHOLE_PREFIX);
-        let device = DeviceUrl {
-            path: Path::new(whole.or(text.strip_prefix(LUN_PREFIX))?).into(),
-            id: url.id.clone(),
-        };
-        Some(LunUrl {
-            device,
-            is_whole: whole.is_some(),
-        })
-    }
-
-    /// Whether a storage broker performs the I/O.
-    pub fn is_brokered(&self) -> bool {
-        self.lun().is_some() || self.session().is_some()
-    }
-
-    /// Whether its disks are reached over a connection, so that a monitor needs no file descriptor for them.
-    pub fn is_served(&self) -> bool {
-        matches!(self, VolumeUrl::Nfs(_)) || self.is_brokered()
-    }
 }
 
 impl fmt::Display for LunUrl {

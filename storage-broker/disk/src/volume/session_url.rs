@@ -1,11 +1,10 @@
-//! The addresses of SMB shares and RBD pools. Like those of [LUNs](super::LunUrl), they travel in the `Device` variant
-//! of [`VolumeUrl`], as a path that is not usable.
+//! The addresses of SMB shares and RBD pools.
 
 use std::fmt;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::{DeviceUrl, UrlProblem, VolumeUrl, parse_authority};
+use super::{UrlProblem, parse_authority};
 
 const SMB_PORT: u16 = 445;
 /// The characters that would change the meaning of a path.
@@ -137,25 +136,6 @@ pub(super) fn redact(text: &str) -> Option<String> {
     (is_session && (has_user || has_option.contains(&true))).then(|| format!("{scheme}:…"))
 }
 
-impl From<SessionUrl> for VolumeUrl {
-    fn from(url: SessionUrl) -> VolumeUrl {
-        VolumeUrl::Device(DeviceUrl {
-            path: url.to_string().into(),
-            id: None,
-        })
-    }
-}
-
-impl VolumeUrl {
-    /// Returns the address of an SMB share or RBD pool.
-    pub fn session(&self) -> Option<SessionUrl> {
-        match self {
-            VolumeUrl::Device(url) => parse(url.path.to_str()?)?.ok(),
-            VolumeUrl::Nfs(_) | VolumeUrl::Dir(_) => None,
-        }
-    }
-}
-
 impl fmt::Display for SessionUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |name, hosts: &[String]| {
@@ -189,7 +169,7 @@ impl fmt::Display for SessionUrl {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::volume::VolumeAddress;
 
     #[test]
     fn an_address_has_one_spelling() {
@@ -205,10 +185,10 @@ mod tests {
             ("rbd:vms?mon=v2:a:3300/0", "rbd:vms?mon=a:3300"),
             ("rbd://vms/a?mon=a;b c", "rbd:vms/a?mon=a,b,c"),
         ] {
-            let url: VolumeUrl = text.parse().unwrap();
+            let url: VolumeAddress = text.parse().unwrap();
             assert_eq!(url.to_string(), spelling);
             assert_eq!(spelling.parse(), Ok(url.clone()));
-            assert!(url.session().is_some() && url.lun().is_none() && url.is_served());
+            assert!(url.kind().has_account());
         }
     }
 
@@ -226,7 +206,7 @@ mod tests {
             ("rbd:vms?mon=", "host"),
             ("rbd:vms:key=hunter2", "--user"),
         ] {
-            let error = text.parse::<VolumeUrl>().unwrap_err().to_string();
+            let error = text.parse::<VolumeAddress>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
         }

@@ -18,15 +18,15 @@ fn address_round_trips() {
         "lun:/var/lib/lun.img",
         "dev:/dev/disk/by-id/wwn-0x6001405?id=naa.6001405",
     ] {
-        assert_eq!(text.parse::<VolumeUrl>().unwrap().to_string(), text);
+        assert_eq!(text.parse::<VolumeAddress>().unwrap().to_string(), text);
     }
 }
 
 #[test]
 fn mount_port_defaults_to_explicit_nfs_port() {
-    let port = |text: &str| match text.parse::<VolumeUrl>().unwrap() {
-        VolumeUrl::Nfs(url) => (url.nfs_port(), url.mount_port()),
-        VolumeUrl::Dir(_) | VolumeUrl::Device(_) => panic!("not NFS"),
+    let port = |text: &str| match text.parse::<VolumeAddress>().unwrap() {
+        VolumeAddress::Nfs(url) => (url.nfs_port(), url.mount_port()),
+        other => panic!("{other} is not NFS"),
     };
     assert_eq!(port("nfs://h/e"), (2049, None));
     assert_eq!(port("nfs://h:7/e"), (7, Some(7)));
@@ -61,7 +61,7 @@ fn malformed_address_gives_a_reason() {
         ("dev:/dev/sdb?id=a b", "not a device identifier"),
         ("dev:/dev/sdb?root=1", "not a device identifier"),
     ] {
-        let error = text.parse::<VolumeUrl>().unwrap_err().to_string();
+        let error = text.parse::<VolumeAddress>().unwrap_err().to_string();
         assert!(error.contains(reason), "{text:?}: {error}");
         assert!(error.contains("nfs://HOST"), "says what to write: {error}");
     }
@@ -78,7 +78,7 @@ fn device_id_round_trips() {
         let id = device_id(text);
         assert_eq!(device_id(&id), id);
         let url = format!("dev:/dev/sdb?id={id}");
-        assert_eq!(url.parse::<VolumeUrl>().unwrap().to_string(), url);
+        assert_eq!(url.parse::<VolumeAddress>().unwrap().to_string(), url);
     }
 }
 

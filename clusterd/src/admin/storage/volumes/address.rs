@@ -1,9 +1,9 @@
 //! The API call that changes a volume's address or credentials.
 
-use cluster_model::{ClusterState, Command, FenceClass, Outcome, Volume};
+use cluster_model::{ClusterState, Command, FenceClass, Outcome, Volume, VolumeKind};
 use proto::admin::{VolumeSetRequest, VolumeView};
 use proto::broker::ProbeVolumeRequest;
-use storage_disk::volume::{NfsTls, VolumeUrl};
+use storage_disk::volume::{NfsTls, VolumeAddress};
 use tonic::{Code, Status};
 
 use super::definition_files::{FileSizes, file_sizes};
@@ -185,23 +185,20 @@ fn new_security(known: &Volume, request: &VolumeSetRequest) -> Result<Security, 
             None => format!("{url}?id={id}"),
         };
     }
-    let parsed = url.parse::<VolumeUrl>();
+    let parsed = url.parse::<VolumeAddress>();
     let parsed = parsed.map_err(|error| invalid(error.to_string()))?;
-    // Each kind of volume stores fencing tokens in its own way.
-    let kind = |url: VolumeUrl| {
-        (
-            std::mem::discriminant(&url),
-            url.lun().is_some_and(|it| !it.is_whole),
-            url.session().map(|it| std::mem::discriminant(&it)),
-        )
+    // Each kind of volume stores fencing tokens in its own format, but a device can turn its reservations on or off.
+    let kind = |address: &VolumeAddress| match address.kind() {
+        VolumeKind::ReservedDevice => VolumeKind::Device,
+        kind => kind,
     };
-    if known.url.parse().ok().map(kind) != Some(kind(parsed.clone())) {
+    if known.url.parse().ok().as_ref().map(kind) != Some(kind(&parsed)) {
         return Err(invalid(format!(
             "{url} is another kind of storage than {}; add it as a new volume, then run: clusterctl vm move-storage",
             known.url
         )));
     }
-    let is_off = matches!(&parsed, VolumeUrl::Nfs(nfs) if nfs.tls == Some(NfsTls::Off));
+    let is_off = matches!(&parsed, VolumeAddress::Nfs(nfs) if nfs.tls == Some(NfsTls::Off));
     let authority = match &known.tls_ca {
         Some(current) if request.tls_ca.is_empty() && !is_off => current,
         _ => &request.tls_ca,

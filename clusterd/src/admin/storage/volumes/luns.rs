@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_model::replicated::level::LUNS;
 use cluster_model::{ClusterState, FenceClass, NodeId, Rejection, Volume, VolumeId};
 use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, VolumeProbe};
-use storage_disk::volume::{DeviceUrl, LunUrl, VolumeUrl};
+use storage_disk::volume::{DeviceUrl, LunUrl, VolumeAddress};
 use tonic::{Code, Status};
 
 use super::address::{check_complete, missing_files_warning};
@@ -21,16 +21,15 @@ use crate::host::luns;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(super) fn parse(url: &str) -> Option<LunUrl> {
-    url.parse::<VolumeUrl>().ok()?.lun()
+    url.parse::<VolumeAddress>().ok()?.into_lun()
 }
 
 /// Returns the device behind a `lun:` or `dev:` address.
 pub(super) fn device_of(url: &str) -> Option<DeviceUrl> {
-    match (parse(url), url.parse()) {
-        (Some(lun), _) => Some(lun.device),
-        (None, Ok(url @ VolumeUrl::Device(_))) if url.is_brokered() => None,
-        (None, Ok(VolumeUrl::Device(device))) => Some(device),
-        _ => None,
+    match url.parse().ok()? {
+        VolumeAddress::Lun(lun) => Some(lun.device),
+        VolumeAddress::Device(device) => Some(device),
+        VolumeAddress::Nfs(_) | VolumeAddress::Session(_) | VolumeAddress::Directory(_) => None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use cluster_model::VolumeKind;
 use proto::broker::VolumeProbe;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tonic::{Code, Status};
 
 use super::luns;
@@ -48,7 +48,7 @@ pub(in crate::admin) fn check_probe(
         ));
     }
     if !probe.writable {
-        if let (Ok(VolumeUrl::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
+        if let (Ok(VolumeAddress::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
             return Err(invalid(format!(
                 "{url} cannot be written by uid {uid}: run `chown {uid} {}` on the server, and export it read-write to every node",
                 nfs.export

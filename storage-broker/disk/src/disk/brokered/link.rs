@@ -103,7 +103,7 @@ pub(super) async fn find(
     let (name, token, is_lun) = (
         spec.path.to_string(),
         spec.token,
-        spec.volume.lun().is_some(),
+        spec.volume.kind().has_lun_server(),
     );
     let request = match is_lun {
         true => Request::Lookup { name },
@@ -182,7 +182,7 @@ impl Link {
         Link {
             volume: spec.volume.clone(),
             file,
-            has_sessions: spec.volume.session().is_some(),
+            has_sessions: spec.volume.kind().has_account(),
             has_written: AtomicBool::new(false),
             journal: Mutex::default(),
             journal_grew: Notify::new(),

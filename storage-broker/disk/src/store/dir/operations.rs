@@ -12,7 +12,7 @@ use crate::store::backend::{Fence, Files, Volume};
 use crate::store::image::Image;
 use crate::store::listing::existing;
 use crate::store::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe};
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 #[async_trait]
 impl Volume for DirVolume {
@@ -35,8 +35,8 @@ impl Volume for DirVolume {
         .await
     }
 
-    async fn pinned_url(&self) -> Result<VolumeUrl> {
-        Ok(self.reference.url.clone())
+    async fn pinned_url(&self) -> Result<VolumeAddress> {
+        Ok(self.reference.url.address())
     }
 
     async fn adopt(&self, volume_uuid: &str) -> Result<(Adopted, String)> {

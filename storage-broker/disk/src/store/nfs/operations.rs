@@ -13,7 +13,7 @@ use crate::nfs::mount::ask_root;
 use crate::store::backend::{Fence, Files, Volume};
 use crate::store::image::Image;
 use crate::store::{Adopted, DiskStat, DiskToDelete, NewDisk, Probe, VolumeError};
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 /// The rights needed to create a file in a directory.
 const MAY_CREATE: u32 = nfs3_types::nfs3::ACCESS3_MODIFY | nfs3_types::nfs3::ACCESS3_EXTEND;
@@ -43,11 +43,11 @@ impl Volume for NfsVolume {
         })
     }
 
-    async fn pinned_url(&self) -> Result<VolumeUrl> {
+    async fn pinned_url(&self) -> Result<VolumeAddress> {
         let root = ask_root(&self.url, &self.direct, CALL_TIMEOUT).await?;
         let mut url = self.url.clone();
         url.root = Some(root.0[..].into());
-        Ok(VolumeUrl::Nfs(url))
+        Ok(VolumeAddress::Nfs(url))
     }
 
     async fn offers_tls(&self) -> bool {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use futures::{Stream, StreamExt};
 
-use super::{LunVolume, Result, blocks};
+use super::{BrokeredVolume, Result, blocks};
 use crate::lun::wire::{DATA_BYTES_MAX, Failure, FileInfo, Request};
 use crate::store::backend::{Chunks, PrivateFiles, StateBackups};
 use crate::store::backups::DIRECTORY;
@@ -18,7 +18,7 @@ use crate::store::files::PrivatePath;
 use crate::store::image::Image;
 use crate::store::{DISK_BYTES_MAX, StoredBackup, VolumeError};
 
-impl LunVolume {
+impl BrokeredVolume {
     /// Lists the files and subdirectories of a directory.
     async fn entries(&self, directory: &str) -> Result<BTreeMap<String, u64>> {
         let prefix = format!("{directory}/");
@@ -66,9 +66,10 @@ impl LunVolume {
         length: u32,
     ) -> std::result::Result<Bytes, Failure> {
         // A share or pool reads by name, so the file may be a longer one by now. It ends the read by itself.
-        let end = match self.reference.url.lun() {
-            Some(_) => file.size_bytes,
-            None => u64::MAX,
+        let end = if self.reference.url.kind().has_lun_server() {
+            file.size_bytes
+        } else {
+            u64::MAX
         };
         let length = end.saturating_sub(offset).min(length.into()) as u32;
         let request = Request::Read {
@@ -95,7 +96,7 @@ impl LunVolume {
 }
 
 #[async_trait]
-impl PrivateFiles for LunVolume {
+impl PrivateFiles for BrokeredVolume {
     async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>> {
         Ok(self
             .entries(&directory.to_string())
@@ -138,7 +139,7 @@ impl PrivateFiles for LunVolume {
 }
 
 #[async_trait]
-impl StateBackups for LunVolume {
+impl StateBackups for BrokeredVolume {
     async fn backups(&self) -> Result<Vec<StoredBackup>> {
         let entries = self.entries(DIRECTORY).await?.into_iter();
         Ok(entries

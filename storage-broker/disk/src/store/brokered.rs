@@ -20,12 +20,12 @@ use super::{
 };
 use crate::device::DeviceError;
 use crate::dialer::Dialer;
-use crate::disk::dial_lun;
+use crate::disk::dial_broker;
 use crate::fence::DISK_MODE;
 use crate::lun::connection::Connection;
 use crate::lun::wire::{Answer, Failure, FileInfo, Request, Target};
 use crate::nfs::FileHandle;
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 /// Outlasts the broker's own wait for an eviction. Callers have shorter limits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -34,17 +34,17 @@ const IN_FLIGHT: usize = 8;
 
 type Result<T> = std::result::Result<T, VolumeError>;
 
-/// One operation's view of a LUN. Its drafts last as long as its connection.
+/// One operation's view of the volume. Its drafts last as long as its connection.
 #[derive(Clone)]
-pub(super) struct LunVolume {
+pub(super) struct BrokeredVolume {
     reference: VolumeRef,
     dialer: Dialer,
     connection: Arc<OnceCell<Connection>>,
 }
 
-impl LunVolume {
-    pub(super) fn new(reference: &VolumeRef, dialer: &Dialer) -> LunVolume {
-        LunVolume {
+impl BrokeredVolume {
+    pub(super) fn new(reference: &VolumeRef, dialer: &Dialer) -> BrokeredVolume {
+        BrokeredVolume {
             reference: reference.clone(),
             dialer: dialer.clone(),
             connection: Arc::default(),
@@ -56,7 +56,7 @@ impl LunVolume {
         request: Request,
         data: Bytes,
     ) -> std::result::Result<(Answer, Bytes), Failure> {
-        let dial = || dial_lun(&self.dialer, self.reference.relay.as_ref(), CALL_TIMEOUT);
+        let dial = || dial_broker(&self.dialer, self.reference.relay.as_ref(), CALL_TIMEOUT);
         let connection = self.connection.get_or_try_init(dial).await?;
         Ok(connection.call(request, data).await?)
     }
@@ -186,12 +186,12 @@ fn handle_of(info: &FileInfo) -> FileHandle {
 }
 
 #[async_trait]
-impl Volume for LunVolume {
+impl Volume for BrokeredVolume {
     async fn probe(&self) -> Result<Probe> {
         Err(self.only_on_its_host())
     }
 
-    async fn pinned_url(&self) -> Result<VolumeUrl> {
+    async fn pinned_url(&self) -> Result<VolumeAddress> {
         Err(self.only_on_its_host())
     }
 
@@ -221,7 +221,8 @@ impl Volume for LunVolume {
     }
 
     fn files(&self) -> Result<&dyn Files> {
-        match self.reference.url.lun().filter(|lun| lun.is_whole) {
+        let lun = self.reference.url.address().into_lun();
+        match lun.filter(|lun| lun.is_whole) {
             Some(lun) => Err(VolumeError::Device(DeviceError::NoFiles {
                 path: lun.device.path,
             })),
@@ -231,7 +232,7 @@ impl Volume for LunVolume {
 }
 
 #[async_trait]
-impl Files for LunVolume {
+impl Files for BrokeredVolume {
     async fn list(&self) -> Result<Vec<(String, DiskStat)>> {
         let prefix = String::new();
         let files = self
@@ -304,7 +305,7 @@ impl Files for LunVolume {
 }
 
 #[async_trait]
-impl Space for LunVolume {
+impl Space for BrokeredVolume {
     async fn used_bytes(&self, path: &DiskPath) -> Result<u64> {
         let Some(found) = self.lookup(path.as_str()).await? else {
             return Ok(0);
@@ -325,7 +326,7 @@ impl Space for LunVolume {
 
 /// The record of the host that may write a file, and of its token.
 struct FileLock {
-    volume: LunVolume,
+    volume: BrokeredVolume,
     path: DiskPath,
     found: Target,
 }
