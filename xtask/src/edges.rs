@@ -88,6 +88,7 @@ const EDGES: &[&str] = &[
     "monitor-core/src/monitor/status.rs",
     "storage-broker/src/copies.rs",
     "storage-broker/src/daemon.rs",
+    "storage-broker/src/daemon/",
     "storage-broker/src/files.rs",
     "storage-broker/src/fuzzing.rs",
     "storage-broker/src/heartbeats.rs",

@@ -1,0 +1,144 @@
+//! Answers the requests that create, grow, delete and inspect disks.
+
+use cluster_model::ids::Token;
+use proto::broker as wire;
+use storage_disk::dialer::Dialer;
+use storage_disk::nfs::FileHandle;
+use storage_disk::store::{DiskToDelete, NewDisk, Source, Store};
+use tonic::Status;
+
+use crate::images;
+use crate::parse::{files, path, to_status, token, volume};
+
+pub(super) async fn create(
+    store: &Store,
+    dialer: &Dialer,
+    request: wire::CreateDiskRequest,
+) -> Result<wire::CreateDiskReply, Status> {
+    let volume = volume(request.volume)?;
+    let from = request.from.map(images::disk_ref).transpose()?;
+    let opener = from
+        .as_ref()
+        .map(|from| images::opener((store, dialer), from));
+    let source = match (&from, &opener) {
+        (Some(from), Some(opener)) => Some(images::source(opener, from).await?),
+        _ => (!request.image.is_empty()).then(|| Source::File(request.image.into())),
+    };
+    let map = match &from {
+        Some(from) => store.data_map(&from.volume, &from.path).await,
+        None => None,
+    };
+    let disk = NewDisk {
+        path: path(&request.path)?,
+        size_bytes: request.size_bytes,
+        token: token(request.token)?,
+        since: if request.since == 0 {
+            token(request.token)?
+        } else {
+            token(request.since)?
+        },
+        source,
+    };
+    if let Some(image) = request.map_of {
+        let file = image.file.unwrap_or_default();
+        let source = (crate::parse::volume(file.volume)?, path(&file.path)?);
+        let data = store.data_map(&source.0, &source.1).await;
+        let data = data.unwrap_or_default();
+        let created = store.create_block_map(&volume, &disk, (&data, image.size_bytes));
+        created.await.map_err(to_status)?;
+        return Ok(wire::CreateDiskReply {});
+    }
+    let gone = async {
+        match &opener {
+            Some(opener) => opener.refused().await,
+            None => std::future::pending().await,
+        }
+    };
+    let create = store.create_mapped_disk(&volume, &disk, map.unwrap_or_default());
+    tokio::select! {
+        created = create => created.map_err(to_status)?,
+        gone = gone => return Err(gone),
+    }
+    tracing::info!(volume = %volume.url, path = %disk.path, token = %disk.token, "created");
+    Ok(wire::CreateDiskReply {})
+}
+
+pub(super) async fn grow(
+    store: &Store,
+    request: wire::GrowDiskRequest,
+) -> Result<wire::GrowDiskReply, Status> {
+    let (volume, path) = (volume(request.volume)?, path(&request.path)?);
+    let (size_bytes, token) = (request.size_bytes, token(request.token)?);
+    let grown = store.grow_disk(&volume, &path, size_bytes, token);
+    grown.await.map_err(to_status)?;
+    tracing::info!(volume = %volume.url, %path, size_bytes, "grown");
+    Ok(wire::GrowDiskReply {})
+}
+
+pub(super) async fn delete(
+    store: &Store,
+    request: wire::DeleteDiskRequest,
+) -> Result<wire::DeleteDiskReply, Status> {
+    let (volume, path) = (volume(request.volume)?, path(&request.path)?);
+    let file = request.file.ok_or_else(|| {
+        Status::invalid_argument("the request does not identify the file: call StatDisks first")
+    })?;
+    let disk = DiskToDelete {
+        path,
+        file: (!file.is_empty()).then(|| FileHandle(file.into())),
+        token: match request.token {
+            // An adopted image or file has no token until a VM claims it.
+            0 if volume.url.kind().has_account() => Token::NONE,
+            value => token(value)?,
+        },
+        since: Token(request.since),
+    };
+    // First, so that a crash leaves no map without its image.
+    store.remove_data_map(&volume, &disk.path).await;
+    store.delete_disk(&volume, &disk).await.map_err(to_status)?;
+    tracing::info!(volume = %volume.url, path = %disk.path, token = %disk.token, "deleted");
+    Ok(wire::DeleteDiskReply {})
+}
+
+pub(super) async fn list(
+    store: &Store,
+    request: wire::ListDisksRequest,
+) -> Result<wire::ListDisksReply, Status> {
+    let volume = volume(request.volume)?;
+    let files = store.list(&volume).await.map_err(to_status)?;
+    let disks = files.into_iter().map(|(path, stat)| wire::ListedDisk {
+        path,
+        size_bytes: stat.size_bytes,
+        token: Token::from_gid(stat.gid).map_or(0, |token| token.0),
+    });
+    Ok(wire::ListDisksReply {
+        disks: disks.collect(),
+    })
+}
+
+pub(super) async fn stat(
+    store: &Store,
+    request: wire::StatDisksRequest,
+) -> Result<wire::StatDisksReply, Status> {
+    let files = files(request.files)?;
+    let stats = files.iter().map(|(volume, path)| async move {
+        match store.stat(volume, path).await {
+            Ok(Some((file, stat))) => wire::DiskStat {
+                found: true,
+                file: file.0.into(),
+                error: String::new(),
+                size_bytes: stat.size_bytes,
+                gid: stat.gid,
+                uid: stat.uid,
+                mode: stat.mode,
+            },
+            Ok(None) => wire::DiskStat::default(),
+            Err(error) => wire::DiskStat {
+                error: error.to_string(),
+                ..Default::default()
+            },
+        }
+    });
+    let stats = futures::future::join_all(stats).await;
+    Ok(wire::StatDisksReply { stats })
+}
