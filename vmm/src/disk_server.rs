@@ -27,7 +27,7 @@ use futures::future::try_join_all;
 use host_util::lock::MutexExt;
 use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
-use storage_disk::disk::{DiskError, DiskStatistics, DiskStatus, Drained, Extent, ProbeError};
+use storage_disk::disk::{DiskError, Drained, Extent, ProbeError};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -229,8 +229,10 @@ impl ServedDisk {
 
 #[async_trait]
 impl Disk for ServedDisk {
-    fn size_bytes(&self) -> u64 {
-        self.disk.size_bytes()
+    storage_disk::forward_to_disk! {
+        self => self.disk;
+        size_bytes, can_discard, hold, release, is_held, give_back, watch, writes_unanswered,
+        statistics
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
@@ -291,30 +293,6 @@ impl Disk for ServedDisk {
         self.request(0..u64::MAX, flush).await
     }
 
-    fn hold(&self) {
-        self.disk.hold();
-    }
-
-    fn release(&self) {
-        self.disk.release();
-    }
-
-    fn is_held(&self) -> bool {
-        self.disk.is_held()
-    }
-
-    fn give_back(&self, refused: bool) {
-        self.disk.give_back(refused);
-    }
-
-    fn watch(&self) -> watch::Receiver<DiskStatus> {
-        self.disk.watch()
-    }
-
-    fn writes_unanswered(&self) -> bool {
-        self.disk.writes_unanswered()
-    }
-
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
         self.disk.rekey(token, timeout).await
     }
@@ -327,10 +305,6 @@ impl Disk for ServedDisk {
 
     async fn probe_fence(&self) -> Result<Token, ProbeError> {
         self.disk.probe_fence().await
-    }
-
-    fn statistics(&self) -> DiskStatistics {
-        self.disk.statistics()
     }
 }
 

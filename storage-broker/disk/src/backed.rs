@@ -30,8 +30,8 @@ use tokio::time::Instant;
 pub(crate) use self::map::initial_map;
 use self::source::{Change, Source};
 use crate::disk::{
-    Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    ProbeError, RekeyError, StorageRoutes, check_range,
+    Disk, DiskError, DiskState, DiskStatus, DrainError, Drained, Extent, ProbeError, RekeyError,
+    StorageRoutes, check_range,
 };
 use crate::snapshot::{BLOCK_BYTES, status};
 
@@ -295,12 +295,9 @@ impl Inner {
 
 #[async_trait]
 impl Disk for BackedDisk {
-    fn size_bytes(&self) -> u64 {
-        self.inner.file.size_bytes()
-    }
-
-    fn has_grown(&self, size_bytes: u64) {
-        self.inner.file.has_grown(size_bytes);
+    crate::forward_to_disk! {
+        self => self.inner.file;
+        size_bytes, has_grown, can_discard, is_held, give_back, statistics
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
@@ -341,10 +338,6 @@ impl Disk for BackedDisk {
         self.inner.file.discard(offset, length).await
     }
 
-    fn can_discard(&self) -> bool {
-        self.inner.file.can_discard()
-    }
-
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
         check_range(offset, length, self.size_bytes())?;
         match self.inner.source() {
@@ -371,14 +364,6 @@ impl Disk for BackedDisk {
             source.map.file.release();
         }
         self.inner.file.release();
-    }
-
-    fn is_held(&self) -> bool {
-        self.inner.file.is_held()
-    }
-
-    fn give_back(&self, refused: bool) {
-        self.inner.file.give_back(refused);
     }
 
     fn watch(&self) -> watch::Receiver<DiskStatus> {
@@ -440,9 +425,5 @@ impl Disk for BackedDisk {
             source.map.file.take_ways(ways);
             source.image.take_ways(ways);
         }
-    }
-
-    fn statistics(&self) -> DiskStatistics {
-        self.inner.file.statistics()
     }
 }

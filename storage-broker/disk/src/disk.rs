@@ -22,6 +22,7 @@ mod brokered;
 mod engine;
 mod fenced;
 mod flush_pattern;
+mod forward;
 mod local;
 mod open;
 mod shared;

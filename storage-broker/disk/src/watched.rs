@@ -19,15 +19,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use self::requests::RequestCounter;
 pub use self::requests::RequestTotals;
 use crate::backed::BackedDisk;
-use crate::disk::{
-    Disk, DiskError, DiskStatistics, DiskStatus, DrainError, Drained, Extent, ProbeError,
-    RekeyError, StorageRoutes,
-};
+use crate::disk::{Disk, DiskError, DrainError, Drained, Extent, ProbeError, RekeyError};
 use crate::snapshot::{CowDisk, SnapshotWriter};
 
 /// The tracking granularity: small enough that a small write is cheap to copy, and large enough that the bitmap of a 1
@@ -340,12 +337,10 @@ impl WatchedDisk {
 
 #[async_trait]
 impl Disk for WatchedDisk {
-    fn size_bytes(&self) -> u64 {
-        self.disk.size_bytes()
-    }
-
-    fn has_grown(&self, size_bytes: u64) {
-        self.disk.has_grown(size_bytes);
+    crate::forward_to_disk! {
+        self => self.disk;
+        size_bytes, has_grown, can_discard, hold, release, is_held, give_back, watch,
+        writes_unanswered, take_ways, statistics
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
@@ -400,34 +395,6 @@ impl Disk for WatchedDisk {
         self.disk.flush().await
     }
 
-    fn take_ways(&self, ways: &StorageRoutes) {
-        self.disk.take_ways(ways);
-    }
-
-    fn hold(&self) {
-        self.disk.hold();
-    }
-
-    fn release(&self) {
-        self.disk.release();
-    }
-
-    fn is_held(&self) -> bool {
-        self.disk.is_held()
-    }
-
-    fn give_back(&self, refused: bool) {
-        self.disk.give_back(refused);
-    }
-
-    fn watch(&self) -> watch::Receiver<DiskStatus> {
-        self.disk.watch()
-    }
-
-    fn writes_unanswered(&self) -> bool {
-        self.disk.writes_unanswered()
-    }
-
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {
         self.disk.rekey(token, timeout).await
     }
@@ -438,10 +405,6 @@ impl Disk for WatchedDisk {
 
     async fn probe_fence(&self) -> Result<Token, ProbeError> {
         self.disk.probe_fence().await
-    }
-
-    fn statistics(&self) -> DiskStatistics {
-        self.disk.statistics()
     }
 }
 

@@ -17,8 +17,8 @@ use super::status;
 use super::write_ahead::{ExactTracking, WriteAhead};
 use super::writer::SnapshotWriter;
 use crate::disk::{
-    Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
-    ProbeError, RekeyError, StorageRoutes,
+    Disk, DiskError, DiskState, DiskStatus, DrainError, Drained, Extent, ProbeError, RekeyError,
+    StorageRoutes,
 };
 
 /// A large range is preserved and zeroed in chunks of this size.
@@ -326,12 +326,9 @@ impl CowDisk {
 
 #[async_trait]
 impl Disk for CowDisk {
-    fn size_bytes(&self) -> u64 {
-        self.inner.disk().size_bytes()
-    }
-
-    fn has_grown(&self, size_bytes: u64) {
-        self.inner.disk().has_grown(size_bytes);
+    crate::forward_to_disk! {
+        self => self.inner.disk();
+        size_bytes, has_grown, can_discard, is_held, statistics
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
@@ -422,10 +419,6 @@ impl Disk for CowDisk {
         self.inner.disk().release();
     }
 
-    fn is_held(&self) -> bool {
-        self.inner.disk().is_held()
-    }
-
     fn give_back(&self, refused: bool) {
         for disk in self.inner.all() {
             disk.give_back(refused);
@@ -491,9 +484,5 @@ impl Disk for CowDisk {
     /// A new owner claims the disk as well as its snapshot files, so one probe is enough.
     async fn probe_fence(&self) -> Result<Token, ProbeError> {
         self.inner.disk().probe_fence().await
-    }
-
-    fn statistics(&self) -> DiskStatistics {
-        self.inner.disk().statistics()
     }
 }
