@@ -6,7 +6,6 @@
 mod breakable;
 mod caller;
 mod dispatch;
-mod interruptible;
 mod keepalive;
 mod paths;
 mod removed;
@@ -33,7 +32,6 @@ use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 use tower::Layer;
 
-use self::interruptible::Interruptible;
 use self::keepalive::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use crate::certificates::{CertificateStore, CertificateStoreError, TlsClientSetup};
 
@@ -313,10 +311,7 @@ fn channel_over(
 }
 
 /// Connects over the first route that answers. Nobody probes the links between some nodes, so all routes are tried.
-async fn connect_first(
-    routes: Vec<Route>,
-    links: &Links,
-) -> io::Result<Interruptible<Breakable<TcpStream>>> {
+async fn connect_first(routes: Vec<Route>, links: &Links) -> io::Result<Breakable<TcpStream>> {
     let attempts = routes
         .into_iter()
         .zip(0..)
@@ -328,7 +323,7 @@ async fn connect_first(
                 .parse()
                 .map_err(io::Error::other)?;
             let stream = connect(&uri, route.source, links).await?;
-            Ok::<_, io::Error>(Interruptible::new(stream, route.ended))
+            Ok::<_, io::Error>(stream.interrupted_by(route.ended))
         });
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut first_error = None;

@@ -1,12 +1,14 @@
 //! A stream that another task can close, for example when its link is cut or its node is removed.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// A stream whose reads and writes fail with `why` once `broken` is set. `W` is data about its peer.
 #[derive(Debug)]
@@ -15,6 +17,8 @@ pub struct Breakable<S, W = ()> {
     broken: Arc<AtomicBool>,
     why: &'static str,
     whose: W,
+    /// The assertion keeps the auto traits with which this type was released.
+    interrupts: AssertUnwindSafe<Vec<Pin<Box<WaitForCancellationFutureOwned>>>>,
 }
 
 impl<S> Breakable<S> {
@@ -32,6 +36,7 @@ impl<S, W> Breakable<S, W> {
             broken,
             why,
             whose,
+            interrupts: AssertUnwindSafe(Vec::new()),
         }
     }
 
@@ -40,7 +45,19 @@ impl<S, W> Breakable<S, W> {
         &self.whose
     }
 
-    fn check(&self) -> io::Result<()> {
+    /// Also fails the stream when any of the tokens is cancelled, even while a read or write is waiting.
+    pub(super) fn interrupted_by(mut self, tokens: Vec<CancellationToken>) -> Self {
+        let interrupts = tokens.into_iter().map(|it| Box::pin(it.cancelled_owned()));
+        self.interrupts.extend(interrupts);
+        self
+    }
+
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let mut interrupts = self.interrupts.iter_mut();
+        if interrupts.any(|it| it.as_mut().poll(cx).is_ready()) {
+            let why = "the connection is moving to another cluster network";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
+        }
         if self.broken.load(Ordering::Relaxed) {
             Err(io::Error::new(io::ErrorKind::ConnectionReset, self.why))
         } else {
@@ -55,7 +72,7 @@ impl<S: AsyncRead + Unpin, W: Unpin> AsyncRead for Breakable<S, W> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check()?;
+        self.check(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -66,7 +83,7 @@ impl<S: AsyncWrite + Unpin, W: Unpin> AsyncWrite for Breakable<S, W> {
         cx: &mut Context<'_>,
         buffer: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, buffer)
     }
 
@@ -87,7 +104,7 @@ impl<S: AsyncWrite + Unpin, W: Unpin> AsyncWrite for Breakable<S, W> {
         cx: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, buffers)
     }
 }
@@ -112,5 +129,18 @@ mod tests {
         assert_eq!(read.to_string(), "broken by the test");
         assert_eq!(written.kind(), io::ErrorKind::ConnectionReset);
         assert_eq!(there.read_u8().await.unwrap(), b'c');
+    }
+
+    #[tokio::test]
+    async fn waiting_read_is_interrupted() {
+        let (here, _there) = tokio::io::duplex(64);
+        let ended = CancellationToken::new();
+        let mut stream =
+            Breakable::new(here, Arc::default(), "").interrupted_by(vec![ended.clone()]);
+        let read = tokio::spawn(async move { stream.read_u8().await });
+        tokio::task::yield_now().await;
+        ended.cancel();
+        let error = read.await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }
 }
