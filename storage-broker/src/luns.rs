@@ -1,4 +1,4 @@
-//! Runs a server for each LUN, share and pool that `clusterd` lists, and gives the monitors of this host a way to it.
+//! Runs a server for each LUN, share and pool that `clusterd` lists, and gives the monitors of this host a route to it.
 
 mod accounts;
 mod adoption;

@@ -330,9 +330,9 @@ async fn establish(
         None => Err("unknown or revoked ticket".to_owned()),
     };
     let reason = connected.as_ref().err().map_or("", String::as_str);
-    let told = &reason.as_bytes()[..reason.len().min(u8::MAX.into())];
+    let truncated = &reason.as_bytes()[..reason.len().min(u8::MAX.into())];
     client
-        .write_all(&[&[told.len() as u8], told].concat())
+        .write_all(&[&[truncated.len() as u8], truncated].concat())
         .await?;
     client.flush().await?;
     let (Some(host), Ok(server)) = (host, connected) else {

@@ -419,11 +419,11 @@ impl Disk for BackedDisk {
         self.inner.file.probe_fence().await
     }
 
-    fn take_ways(&self, ways: &StorageRoutes) {
-        self.inner.file.take_ways(ways);
+    fn take_ways(&self, routes: &StorageRoutes) {
+        self.inner.file.take_ways(routes);
         if let Some(source) = self.inner.source() {
-            source.map.file.take_ways(ways);
-            source.image.take_ways(ways);
+            source.map.file.take_ways(routes);
+            source.image.take_ways(routes);
         }
     }
 }

@@ -369,7 +369,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Routes new connections through the relay listed for the volume, or directly if there is none. Calls in flight
     /// complete first, or count as lost with their connection. Local disks ignore this.
-    fn take_ways(&self, _ways: &StorageRoutes) {}
+    fn take_ways(&self, _routes: &StorageRoutes) {}
 
     /// Returns the statistics since the disk was opened.
     fn statistics(&self) -> DiskStatistics;

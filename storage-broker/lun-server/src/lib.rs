@@ -2,7 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `error` | Errors, and what a client is told of them |
+//! | `error` | Errors, and their replies to clients |
 //! | `runtime` | Time, tasks, threads and random numbers |
 //! | `scsi` | Persistent reservation commands on one path |
 //! | `array` | The interface to a device and its reservations |

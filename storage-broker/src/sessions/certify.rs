@@ -26,9 +26,11 @@ pub(super) async fn run(pool: &Pool, swaps: u32) -> Result<Checks> {
         .unwrap_or_default()
         .as_secs();
     let name = format!("{PREFIX}{now}-{:08x}", rand::random::<u32>());
-    let keeper = pool.sign_in(false).await?.session;
+    let setup_session = pool.sign_in(false).await?.session;
     let (size_bytes, token) = ((WRITERS * BLOCK_BYTES) as u64, 1);
-    let draft = keeper.create(NewFile::Disk { size_bytes, token }).await?;
+    let draft = setup_session
+        .create(NewFile::Disk { size_bytes, token })
+        .await?;
     draft.publish(&name, size_bytes, false).await?;
     let mut checks = Ok(Checks::new());
     for token in (1..).step_by(2).take(swaps as usize) {
@@ -46,10 +48,10 @@ pub(super) async fn run(pool: &Pool, swaps: u32) -> Result<Checks> {
             .parse::<u64>()
             .ok()
     };
-    let disks = keeper.list_disks().await.unwrap_or_default();
+    let disks = setup_session.list_disks().await.unwrap_or_default();
     let is_left = |it: &String| *it == name || made(it).is_some_and(|at| at + ABANDONED_S < now);
     for name in disks.into_iter().map(|(name, _)| name).filter(is_left) {
-        if let Err(error) = remove(&*keeper, &name).await {
+        if let Err(error) = remove(&*setup_session, &name).await {
             tracing::warn!(name, %error, "cannot remove a scratch disk");
         }
     }

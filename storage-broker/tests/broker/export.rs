@@ -31,9 +31,9 @@ async fn copy_in_and_out(exporter: &Exporter, directory: &Path) {
     let uri = exporter.uri.as_str();
     image(from.as_ref());
 
-    let told = succeed("qemu-img", &["info", "--output=json", uri]).await;
-    let told: Value = serde_json::from_str(&told).unwrap();
-    assert_eq!(told["virtual-size"], IMAGE_BYTES);
+    let info = succeed("qemu-img", &["info", "--output=json", uri]).await;
+    let info: Value = serde_json::from_str(&info).unwrap();
+    assert_eq!(info["virtual-size"], IMAGE_BYTES);
     let raw = ["-f", "raw", "-O", "raw"];
     succeed(
         "qemu-img",
@@ -84,9 +84,9 @@ async fn nbd_tools_copy_a_directory_disk() {
     let exporter = Exporter::start(&volume, "d.raw", 1, &[]).await;
     copy_in_and_out(&exporter, directory.path()).await;
 
-    let told = succeed("nbdinfo", &["--json", &exporter.uri]).await;
-    let told: Value = serde_json::from_str(&told).unwrap();
-    let export = &told["exports"][0];
+    let info = succeed("nbdinfo", &["--json", &exporter.uri]).await;
+    let info: Value = serde_json::from_str(&info).unwrap();
+    let export = &info["exports"][0];
     assert_eq!(export["export-size"], IMAGE_BYTES);
     assert_eq!(export["can_multi_conn"], true);
     let map = succeed("nbdinfo", &["--map", "--json", &exporter.uri]).await;

@@ -95,12 +95,12 @@ impl Fixture {
     fn through(&self, offer: &wire::RelayReply, ticket: &str) -> (StorageRoutes, wire::Relay) {
         let address = SocketAddr::new(RELAY, offer.port as u16).to_string();
         let relay = Relay::parse(&address, &offer.certificate, ticket).unwrap();
-        let told = wire::Relay {
+        let wire_relay = wire::Relay {
             address,
             certificate: offer.certificate.clone(),
             ticket: ticket.to_owned(),
         };
-        (HashMap::from([(self.volume(), relay)]), told)
+        (HashMap::from([(self.volume(), relay)]), wire_relay)
     }
 }
 
@@ -190,7 +190,7 @@ async fn switching(tls: bool) {
         let direct = StorageRoutes::new();
         disk.take_ways(if turn % 2 == 0 { &through } else { &direct });
         let now = written.load(Ordering::SeqCst);
-        soon("writes on the new way", more(&written, now + 5)).await;
+        soon("writes on the new route", more(&written, now + 5)).await;
         assert_eq!(soon("a probe", disk.probe_fence()).await, Ok(Token(1)));
     }
     stop.store(1, Ordering::SeqCst);
@@ -229,7 +229,7 @@ async fn cut_path_resumes_through_a_relay() {
         .unwrap();
     let ticket = "0b".repeat(32);
     let offer = fixture.admit(&[&ticket]).await;
-    let (through, told) = fixture.through(&offer, &ticket);
+    let (through, wire_relay) = fixture.through(&offer, &ticket);
     disk.take_ways(&through);
     let mut status = disk.watch();
     let wants = |status: &storage_disk::disk::DiskStatus| {
@@ -241,13 +241,13 @@ async fn cut_path_resumes_through_a_relay() {
             }
         )
     };
-    soon("a wish for a re-key", status.wait_for(wants))
+    soon("a re-key request", status.wait_for(wants))
         .await
         .unwrap();
     // The node's broker has lost its path too.
     let mut claimed = file(&fixture.url, "a.raw");
     claimed.volume = Some(wire::Volume {
-        relay: Some(told),
+        relay: Some(wire_relay),
         ..volume(&fixture.url)
     });
     let request = wire::ClaimRequest {
@@ -274,7 +274,7 @@ async fn cut_path_resumes_through_a_relay() {
     fixture.cut.send_replace(false);
     disk.take_ways(&StorageRoutes::new());
     disk.flush().await.unwrap();
-    let read = soon("a read on the direct way", disk.read(0, BLOCK as u32)).await;
+    let read = soon("a read on the direct route", disk.read(0, BLOCK as u32)).await;
     assert_eq!(read.unwrap()[..], vec![3; BLOCK as usize][..]);
 }
 
@@ -298,5 +298,5 @@ async fn revoked_ticket_disconnects_with_a_reason() {
     let refused = |status: &storage_disk::disk::DiskStatus| matches!(&status.state, DiskState::Reconnecting { error } if error.contains("unknown or revoked ticket"));
     soon("a refusal", status.wait_for(refused)).await.unwrap();
     disk.take_ways(&StorageRoutes::new());
-    soon("the direct way", disk.flush()).await.unwrap();
+    soon("the direct route", disk.flush()).await.unwrap();
 }

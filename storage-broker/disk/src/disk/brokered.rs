@@ -227,8 +227,8 @@ impl Disk for BrokeredDisk {
     }
 
     /// A list without this volume is incomplete, because it has no direct route.
-    fn take_ways(&self, ways: &StorageRoutes) {
-        if let Some(route) = ways.get(&self.link.volume) {
+    fn take_ways(&self, routes: &StorageRoutes) {
+        if let Some(route) = routes.get(&self.link.volume) {
             self.link.change(|state| state.route = Some(route.clone()));
         }
     }

@@ -208,8 +208,8 @@ impl Disk for FencedDisk {
         self.shared.released.notify_one();
     }
 
-    fn take_ways(&self, ways: &StorageRoutes) {
-        *self.shared.route() = ways.get(&self.volume).cloned();
+    fn take_ways(&self, routes: &StorageRoutes) {
+        *self.shared.route() = routes.get(&self.volume).cloned();
         self.shared.released.notify_one();
     }
 

@@ -464,8 +464,8 @@ async fn jukebox_is_retried_silently() {
     server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_JUKEBOX));
     let write = spawn_write(&disk, 0, 1);
     let mut watch = disk.watch();
-    let told = tokio::time::timeout(Duration::from_millis(300), watch.changed()).await;
-    assert!(told.is_err(), "{:?}", watch.borrow());
+    let changed = tokio::time::timeout(Duration::from_millis(300), watch.changed()).await;
+    assert!(changed.is_err(), "{:?}", watch.borrow());
     server.behavior(Behavior::Normal);
     soon("the write", write).await.unwrap().unwrap();
 }

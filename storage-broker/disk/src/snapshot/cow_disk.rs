@@ -475,9 +475,9 @@ impl Disk for CowDisk {
         Ok(Drained)
     }
 
-    fn take_ways(&self, ways: &StorageRoutes) {
+    fn take_ways(&self, routes: &StorageRoutes) {
         for disk in self.inner.all() {
-            disk.take_ways(ways);
+            disk.take_ways(routes);
         }
     }
 

@@ -206,19 +206,19 @@ async fn tracker_reports_changed_blocks() {
     };
     let base = scene.open("disk.raw", DISK_BYTES).await;
     let since = SnapshotView::new(vec![since], base, DISK_BYTES);
-    let (mut offset, mut told) = (0, Vec::new());
+    let (mut offset, mut reported) = (0, Vec::new());
     let most = 2 * BLOCK_BYTES as u32;
     while let Some((at, length)) = since
         .next_written(offset, most, DISK_BYTES + 512)
         .await
         .unwrap()
     {
-        told.push((at / BLOCK_BYTES, u64::from(length)));
+        reported.push((at / BLOCK_BYTES, u64::from(length)));
         offset = at + u64::from(length);
     }
     let block = BLOCK_BYTES;
     assert_eq!(
-        told,
+        reported,
         [
             (3, 2 * block),
             (5, block),

@@ -60,8 +60,8 @@ impl Drop for CopyGuard<'_> {
 
 impl SnapshotWriter {
     /// Changes the route to the file's server.
-    pub fn take_ways(&self, ways: &StorageRoutes) {
-        self.file.take_ways(ways);
+    pub fn take_ways(&self, routes: &StorageRoutes) {
+        self.file.take_ways(routes);
     }
 
     /// Creates a writer for a disk of `disk_bytes`. The file's existing entries are loaded on demand.

@@ -106,7 +106,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 async fn wants_rekey(disk: &Arc<dyn Disk>) -> (RekeyReason, bool) {
     let mut watch = disk.watch();
     let wanted = watch.wait_for(|status| matches!(status.state, DiskState::NeedsRekey { .. }));
-    match soon("a wish for a re-key", wanted)
+    match soon("a re-key request", wanted)
         .await
         .unwrap()
         .state

@@ -33,7 +33,7 @@ async fn open(ganesha: &Ganesha, uid: u32, token: u32) -> Arc<dyn Disk> {
 async fn wants_rekey(disk: &Arc<dyn Disk>) -> RekeyReason {
     let mut watch = disk.watch();
     let wanted = watch.wait_for(|status| matches!(status.state, DiskState::NeedsRekey { .. }));
-    let status = soon("a wish for a re-key", wanted).await.unwrap();
+    let status = soon("a re-key request", wanted).await.unwrap();
     match &status.state {
         DiskState::NeedsRekey { reason, .. } => reason.clone(),
         other => panic!("{other:?}"),
