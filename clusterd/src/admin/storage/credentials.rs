@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cluster_model::replicated::level::STORAGE_ACCOUNTS;
 use cluster_model::replicated::state::SignInMethod;
-use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId};
+use cluster_model::{ClusterState, Command, Rejection, Volume, VolumeId, VolumeKind};
 use proto::admin::StorageCredentials;
 use proto::broker::{Account, ListedDisk, SignInReply, SignInRequest, account::Secret};
-use storage_disk::volume::{SessionUrl, VolumeUrl};
+use storage_disk::volume::{SessionUrl, VolumeAddress};
 use tonic::{Code, Status};
 
 use crate::admin::error::{invalid, rejected, status};
@@ -25,9 +25,9 @@ pub(in crate::admin) fn parse(
     credentials: Option<StorageCredentials>,
 ) -> Result<Option<Account>, Status> {
     let given = credentials.unwrap_or_default();
-    let url = match url.parse::<VolumeUrl>() {
-        Ok(url) => url.session(),
-        Err(error) if url.starts_with("smb:") || url.starts_with("rbd:") => {
+    let url = match url.parse::<VolumeAddress>() {
+        Ok(url) => url.into_session(),
+        Err(error) if VolumeKind::of(url).has_account() => {
             return Err(invalid(error.to_string()));
         }
         // The probe reports any other malformed address, with the error code that scripts know.

@@ -63,7 +63,7 @@ impl BrokeredDisk {
         dialer: &Dialer,
         is_beside_owner: bool,
     ) -> Result<BrokeredDisk, OpenError> {
-        let lun = spec.volume.lun();
+        let lun = spec.volume.address().into_lun();
         let (volume, path) = (spec.volume.to_string(), spec.path.clone());
         let found = async {
             let connection = dial(dialer, spec.relay.as_ref(), spec.call_timeout).await?;
@@ -227,8 +227,8 @@ impl Disk for BrokeredDisk {
     }
 
     /// A list without this volume is incomplete, because it has no direct route.
-    fn take_ways(&self, ways: &StorageRoutes) {
-        if let Some(route) = ways.get(&self.link.volume) {
+    fn take_ways(&self, routes: &StorageRoutes) {
+        if let Some(route) = routes.get(&self.link.volume) {
             self.link.change(|state| state.route = Some(route.clone()));
         }
     }

@@ -1,7 +1,8 @@
 //! Decides from a probe whether the cluster can use a volume, and advises the administrator if not.
 
+use cluster_model::VolumeKind;
 use proto::broker::VolumeProbe;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tonic::{Code, Status};
 
 use super::luns;
@@ -29,7 +30,7 @@ pub(in crate::admin) fn check_probe(
         ));
     }
     let is_foreign = !probe.owner_cluster_id.is_empty() && probe.owner_cluster_id != cluster_id;
-    if is_foreign && url.starts_with("rbd:") {
+    if is_foreign && VolumeKind::of(url) == VolumeKind::Rbd {
         let message = format!(
             "{url} is a volume of another cluster ({}); if that is a remote that shares it, add --shared-by REMOTE; if it is permanently gone and you need its VMs, create a cluster with: clusterctl cluster init NAME --takes-over URL; otherwise use another pool or namespace",
             probe.owner_cluster_id
@@ -47,7 +48,7 @@ pub(in crate::admin) fn check_probe(
         ));
     }
     if !probe.writable {
-        if let (Ok(VolumeUrl::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
+        if let (Ok(VolumeAddress::Nfs(nfs)), true) = (url.parse(), probe.error.is_empty()) {
             return Err(invalid(format!(
                 "{url} cannot be written by uid {uid}: run `chown {uid} {}` on the server, and export it read-write to every node",
                 nfs.export
