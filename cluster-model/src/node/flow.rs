@@ -19,6 +19,7 @@
 mod answers;
 mod begin;
 mod foreign_claims;
+mod op;
 mod preparation;
 mod program;
 mod proofs;
@@ -31,7 +32,7 @@ pub use step::{
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use self::program::Op;
+use self::op::Op;
 use crate::ids::{NodeId, Token, VmId};
 use crate::node::agent::{Act, FlowObservation, MonitorView, Work};
 use crate::node::permit::{ClaimAck, Confirm};
@@ -137,8 +138,11 @@ impl Flow {
         }
         loop {
             while let Some(op) = self.ops.pop_front() {
-                match self.begin(op, seen) {
-                    OpStart::Step(step) => return Next::Do(step),
+                match self.begin(&op, seen) {
+                    OpStart::Step(step) => {
+                        self.asked = Some(op);
+                        return Next::Do(step);
+                    }
                     OpStart::Done => {}
                     OpStart::Failed(failure) => self.fail(failure),
                 }

@@ -7,8 +7,8 @@
 //! A *claim* sets a fencing token on the VM's disk files, and is never repeated: an unanswered request may still reach
 //! the storage later. Its token is then *burnt*, and the agent asks the log for a new one.
 
-use super::program::Op;
-use super::{Answer, Failure, FailureKind, Flow, FlowContext, Next, READY_PATIENCE_NS, program};
+use super::op::{Op, propose_abort, propose_hotplug, propose_merge};
+use super::{Answer, Failure, FailureKind, Flow, FlowContext, Next, READY_PATIENCE_NS};
 use crate::ids::Token;
 use crate::node::agent::{Act, Ended, FlowObservation};
 use crate::node::permit::{ClaimAck, Confirm};
@@ -30,7 +30,7 @@ impl Flow {
     fn check_disk_tokens(&mut self, newest: Token, apart: u32, seen: &FlowContext) {
         if self.has_lost_its_disks(&self.state, newest, seen) {
             // This replica may lag behind the entry that issued the token.
-            self.ops.push_front(Op::HoldIfForeign(newest));
+            self.ops.push_front(Op::HoldIfForeign { found: newest });
             self.ops.push_front(Op::Confirm);
         } else if newest > self.state.token_last {
             self.proofs.above = Some(Token(newest.0.saturating_add(apart)));
@@ -64,47 +64,52 @@ impl Flow {
                 self.stop_and_hold(failure, seen)
             }
             (op, Answer::Failed(failure)) => self.step_failed(op, failure),
-            (Op::Claim(token, _), Answer::Done) => {
+            (Op::Claim { token, .. }, Answer::Done) => {
                 let claim = ClaimAck::acknowledged(self.work.vm, token, seen.now_ns);
                 self.proofs.claim = Some(claim);
             }
-            (Op::Built, Answer::Monitor(monitor)) => {
+            (Op::AwaitMonitor, Answer::Monitor(monitor)) => {
                 self.proofs.building = false;
                 self.proofs.monitor = Some(monitor);
             }
-            (Op::LookAtDisks, Answer::Newest { token, apart }) => {
+            (Op::ReadDiskTokens, Answer::Newest { token, apart }) => {
                 self.check_disk_tokens(token, apart, seen)
             }
-            (Op::Rekey(_), Answer::Monitor(monitor)) => self.proofs.monitor = Some(monitor),
+            (Op::RekeyMonitor { .. }, Answer::Monitor(monitor)) => {
+                self.proofs.monitor = Some(monitor)
+            }
             (Op::Confirm, Answer::Confirmed(state)) => {
                 if let Some((begun, lease)) = self.proofs.confirm_begun {
                     self.proofs.confirm = Some(Confirm::read(state, begun, lease));
                 }
             }
-            (Op::Revert(token, _), Answer::RevertFrom(next)) => {
+            (Op::Revert { token, .. }, Answer::RevertFrom(next)) => {
                 for op in self.revert_from(token, next).into_iter().rev() {
                     self.ops.push_front(op);
                 }
             }
-            (Op::Merge(snapshot), Answer::Remaining(remaining)) => {
+            (Op::Merge { snapshot }, Answer::Remaining(remaining)) => {
                 let change = MergeChange::Copied {
                     snapshot,
                     remaining,
                 };
-                self.ops.push_front(program::merge(self.work.vm, change));
+                self.ops.push_front(propose_merge(self.work.vm, change));
             }
-            (Op::AskReady(_), Answer::Ready(ready)) => self.proofs.ready = Some(ready),
-            (Op::AskReady(id), Answer::NotReady { why, for_good }) => {
+            (Op::PollDestination { .. }, Answer::Ready(ready)) => self.proofs.ready = Some(ready),
+            (Op::PollDestination { migration }, Answer::NotReady { why, for_good }) => {
                 let since = self.proofs.waits_since_ns.unwrap_or(seen.now_ns);
-                let open = seen.state.migrations.get(&id);
+                let open = seen.state.migrations.get(&migration);
                 let ended = !open.is_some_and(Migration::is_active);
                 let late = seen.now_ns.saturating_sub(since) >= READY_PATIENCE_NS;
                 if for_good || ended || late {
                     let why = format!("the destination's monitor is not ready: {why}");
-                    self.step_failed(Op::AskReady(id), Failure::new(FailureKind::Host, why));
+                    self.step_failed(
+                        Op::PollDestination { migration },
+                        Failure::new(FailureKind::Host, why),
+                    );
                 } else {
-                    self.ops.push_front(Op::AskReady(id));
-                    self.ops.push_front(Op::Pause);
+                    self.ops.push_front(Op::PollDestination { migration });
+                    self.ops.push_front(Op::DelayPoll);
                 }
             }
             (
@@ -123,12 +128,12 @@ impl Flow {
 
     /// Handles a failed step: ignores it, reports it to the log, or fails the action.
     fn step_failed(&mut self, op: Op, failure: Failure) {
-        if matches!(op, Op::Built) {
+        if matches!(op, Op::AwaitMonitor) {
             self.proofs.building = false;
         }
         let claim_failed = match (&op, failure.kind) {
-            (Op::Claim(..), FailureKind::Burnt) => Some(false),
-            (Op::Claim(..), FailureKind::RefusedForGood) => Some(true),
+            (Op::Claim { .. }, FailureKind::Burnt) => Some(false),
+            (Op::Claim { .. }, FailureKind::RefusedForGood) => Some(true),
             _ => None,
         };
         if claim_failed == Some(false) && !self.safeguards.hold(Safeguard::ClaimOnce) {
@@ -136,36 +141,36 @@ impl Flow {
         }
         match (&self.act, claim_failed) {
             // An unresponsive monitor is terminated anyway.
-            _ if matches!(op, Op::LookAgain(_)) => {}
+            _ if matches!(op, Op::RefreshIfUnstarted { .. }) => {}
             // The next decision renews the token.
             (Some(Act::ClaimForCutover { .. }), Some(false)) => self.ops.clear(),
             // A new token would be refused too. The VM resumes on the source after the abort, with a new token.
             (Some(Act::ClaimForCutover { migration, .. }), Some(true)) => {
-                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.ops = [propose_abort(*migration, &failure.why)].into();
             }
             (Some(Act::PrepareIncoming { migration, .. }), _)
-                if matches!(op, Op::MakeDisks(..) | Op::FetchFiles(_)) =>
+                if matches!(op, Op::PrepareDisks { .. } | Op::FetchFiles { .. }) =>
             {
-                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.ops = [propose_abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);
             }
             (Some(Act::CopyDisks { migration, .. }), _) if !matches!(op, Op::Propose(_)) => {
-                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.ops = [propose_abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);
             }
             (Some(Act::Hotplug { vm, token, .. } | Act::SetDevices { vm, token, .. }), _)
-                if matches!(op, Op::MakeNewDisk(..))
+                if matches!(op, Op::CreateDisk { .. })
                     || failure.kind == FailureKind::RefusedForGood =>
             {
                 let why = failure.why.clone();
-                self.ops = [program::hotplug(*vm, *token, HotplugStep::Failed { why })].into();
+                self.ops = [propose_hotplug(*vm, *token, HotplugStep::Failed { why })].into();
                 self.failure = Some(failure);
             }
             // Retries are bounded. The requester can queue the migration again.
             (Some(Act::Send { migration, .. }), _)
-                if matches!(op, Op::AskReady(_) | Op::Send(_)) =>
+                if matches!(op, Op::PollDestination { .. } | Op::Send { .. }) =>
             {
-                self.ops = [program::abort(*migration, &failure.why)].into();
+                self.ops = [propose_abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);
             }
             _ => self.fail(failure),
@@ -176,9 +181,10 @@ impl Flow {
     pub(super) fn fail(&mut self, failure: Failure) {
         self.ops.clear();
         if std::mem::take(&mut self.proofs.building) {
-            self.ops.push_back(Op::Built);
-            self.ops
-                .push_back(Op::EndBuilt("its fencing token was not claimed"));
+            self.ops.push_back(Op::AwaitMonitor);
+            self.ops.push_back(Op::TerminateSpawned {
+                why: "its fencing token was not claimed",
+            });
         }
         self.failure.get_or_insert(failure);
     }

@@ -4,7 +4,7 @@
 //! claimed the disks, it may also have written them. The guest's memory then no longer matches its disks, and must
 //! never run again.
 
-use super::program::{Op, propose};
+use super::op::{Nonce, Op, propose};
 use super::{Failure, FailureKind, Flow, FlowContext};
 use crate::ids::Token;
 use crate::node::agent::Act;
@@ -85,7 +85,10 @@ impl Flow {
         });
         let why = "another cluster has taken its disks";
         let monitors = seen.monitors.iter();
-        let ends = monitors.map(|monitor| Op::End(monitor.nonce, why.to_owned()));
+        let ends = monitors.map(|monitor| Op::Terminate {
+            nonce: Nonce(monitor.nonce),
+            why: why.to_owned(),
+        });
         self.ops = ends.chain(release.map(propose)).collect();
         self.failure = Some(failure);
     }

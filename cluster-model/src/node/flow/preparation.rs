@@ -3,7 +3,7 @@
 //! One attempt does one of these. Growing and filling need the claim, the settle time and the confirmation of a start: a
 //! late resize call of an earlier attempt would truncate the file, and the last owner may still be writing the block map.
 
-use super::program::{Op, propose};
+use super::op::{Op, propose};
 use super::{Failure, Flow};
 use crate::ids::Token;
 use crate::node::agent::Act;
@@ -38,14 +38,14 @@ impl Flow {
         let mut ops = vec![Op::EnsureBroker];
         match *act {
             Act::Rekey { .. } => {
-                ops.extend(claims.then_some(Op::LookAtDisks));
-                ops.push(Op::BeginPreparation(expects));
+                ops.extend(claims.then_some(Op::ReadDiskTokens));
+                ops.push(Op::BeginPreparation { expects });
             }
             Act::Start { .. } if fills && !self.state.may_continue_fill(vm) => {
                 ops = vec![finish(Vec::new())];
             }
             Act::Start { token, settle, .. } if claims => {
-                ops.push(Op::Claim(token, None));
+                ops.push(Op::claim(token));
                 ops.extend(self.settle(token, settle));
                 let sizes = vm.disks.iter().filter_map(|it| Some((it.id, it.grows_to?)));
                 ops.extend(confirmed_call(token));
@@ -70,7 +70,7 @@ impl Flow {
         })
     }
 
-    /// See [`Op::StillPreparing`].
+    /// See [`Op::EndUnlessPreparing`].
     pub(super) fn is_still_preparing(&self, token: Token) -> bool {
         let state = self.proofs.confirm.as_ref().map(Confirm::state);
         let vm = state.and_then(|state| state.vms.get(&self.work.vm));
@@ -102,7 +102,7 @@ impl Flow {
 fn confirmed_call(token: Token) -> [Op; 3] {
     [
         Op::Confirm,
-        Op::StillPreparing(token),
-        Op::MakeDisks(token, None),
+        Op::EndUnlessPreparing { token },
+        Op::prepare_disks(token),
     ]
 }

@@ -13,548 +13,264 @@
 //! Each operation takes earlier results (the claim, the confirmation, the selected monitor) from the flow's proofs.
 //! Branches for disabled safeguards run only in tests and the simulation.
 
-use super::{DiskPosition, Flow};
-use crate::feature_levels::{GUEST_TIMEOUTS, SNAPSHOT_MERGES};
-use crate::ids::{MigrationId, SnapshotId, Token, VmId};
-use crate::node::agent::{Act, MonitorView};
-use crate::replicated::apply::disk_resize::Growth;
-use crate::replicated::command::Command;
-use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::state::{
-    Device, HotplugStep, MergeChange, MigrationState, QemuConfig, SnapshotChange, Vm,
+mod migration;
+mod snapshots;
+
+use super::Flow;
+use super::op::{
+    Nonce, Op, propose, propose_abort, propose_hotplug, propose_merge, propose_snapshot,
 };
+use crate::ids::{Token, VmId};
+use crate::node::agent::Act;
+use crate::replicated::command::Command;
+use crate::replicated::state::{HotplugStep, QemuConfig, SnapshotChange, Vm};
 use crate::safeguards::Safeguard;
 
-/// One operation of an action. Most become the [`super::Step`] of the same name. A `u64` is the nonce that identifies a
-/// monitor process.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Op {
-    EnsureBroker,
-    MakeDisks(Token, Option<MigrationId>),
-    Propose(Box<Command>),
-    /// Claims the VM's disks or, on a migration's destination, the disks that the VM will have there.
-    Claim(Token, Option<MigrationId>),
-    Settle,
-    VerifyAndCommit(Token),
-    LookAtDisks,
-    /// Runs `LookAtDisks` if the storage has refused the VM's monitor.
-    LookIfRefused,
-    /// Stops and holds the VM if the confirmed state did not issue this token, which one of its files carries.
-    HoldIfForeign(Token),
-    /// Reverts the next part of the disks to the requested snapshot.
-    Revert(Token, DiskPosition),
-    /// Ends the action unless the confirmed state still assigns this merge to this node.
-    StillMerging(SnapshotId),
-    Merge(SnapshotId),
-    /// Proposes an attempt to prepare the disks of a VM that has this token.
-    BeginPreparation(Token),
-    /// Ends the action unless the confirmed state still lets this node prepare the disks under this token.
-    StillPreparing(Token),
-    ClaimRetired(Token),
-    CommitRetired(Token),
-    /// Makes the selected monitor maintain exactly these snapshots as the guest writes.
-    KeepSnapshots(Vec<SnapshotId>),
-    /// Runs `KeepSnapshots`, unless the monitor already maintains all of these snapshots.
-    KeepMore(Vec<SnapshotId>),
-    /// Records in the log that the monitor maintains these snapshots, unless it is still saving memory for one.
-    SayKept(u64, Token, Vec<SnapshotId>),
-    TellWishes(u64),
-    MakeNewDisk(Token, Device),
-    SetDevices(u64),
-    CopyDisks(u64, MigrationId),
-    FetchFiles(MigrationId),
-    AskCommit(MigrationId, Token),
-    Build(Token, Option<MigrationId>),
-    Built,
-    Confirm,
-    /// Replaces `Confirm` with the possibly stale state of the decision. Used only with a disabled safeguard.
-    ConfirmByDecision,
-    /// Checks that the confirmed state assigns the VM to this node under this token.
-    Allowed(Token),
-    /// Selects the action's monitor, with its last reported status.
-    FindMonitor(u64),
-    ClaimOfOneThatRan,
-    ClaimByCutover(Token),
-    /// Passes the token to the selected monitor.
-    Rekey(Token),
-    /// Builds the run permit and sends it to the monitor.
-    Run,
-    /// Refreshes the status of a monitor that seems never to have run, because its permit may have arrived late.
-    LookAgain(u64),
-    /// Ends the action if the monitor is now running under this node's current token.
-    UnlessItRuns(u64),
-    End(u64, String),
-    /// Terminates the monitor that this action started.
-    EndBuilt(&'static str),
-    Stop(Token, bool),
-    AwaitStop(Token),
-    Refresh(Token),
-    RefreshOne(u64),
-    /// Proposes the command, unless the monitor with this token is now running.
-    UnlessRunning(Token, Box<Command>),
-    AskReady(MigrationId),
-    /// Waits briefly before polling the destination again.
-    Pause,
-    Send(MigrationId),
-    CancelSend(MigrationId),
-    LearnClaimed(Token),
-    Report(MigrationId),
-    /// Consumes the answer to a wait that another operation issued.
-    Waited,
-}
-
-/// Proposes to abort a migration.
-pub(super) fn abort(migration: MigrationId, reason: &str) -> Op {
-    propose(Command::AbortMigration {
-        migration,
-        reason: reason.to_owned(),
-    })
-}
-
-pub(super) fn propose(command: Command) -> Op {
-    Op::Propose(Box::new(command))
-}
-
-fn snapshots(vm: VmId, change: SnapshotChange) -> Op {
-    propose(Command::Snapshot { vm, change })
-}
-
-pub(super) fn hotplug(vm: VmId, token: Token, step: HotplugStep) -> Op {
-    propose(Command::Hotplug { vm, token, step })
-}
-
-pub(super) fn merge(vm: VmId, change: MergeChange) -> Op {
-    snapshots(vm, SnapshotChange::Merge(change))
-}
-
 impl Flow {
+    /// Returns the operations of an action.
     pub(super) fn program(&self, act: &Act) -> Vec<Op> {
-        let me = self.me;
-        let activated = |vm, token| {
-            propose(Command::Activated {
-                vm,
-                node: me,
-                token,
-            })
-        };
+        let node = self.me;
         match act.clone() {
-            Act::Start { vm, token, settle } => {
-                let Some(machine) = self.vm_record() else {
-                    return vec![Op::Allowed(token)];
-                };
-                let mut ops = vec![Op::EnsureBroker];
-                let asks = self.safeguards.hold(Safeguard::RecoveryAsksForDisks);
-                if (machine.unheard.is_some() && asks) || self.state.has_shared_disk(machine) {
-                    ops.push(Op::LookAtDisks);
-                }
-                ops.extend(self.make_files(machine, token));
-                // Before its first permit a monitor only looks up its disks, so it can start in parallel with the
-                // claim. A monitor that loads NVRAM or saved memory, or checks a disk's contents, must wait until the
-                // disks are claimed and settled, because the previous owner could still change that data.
-                let resumes = machine.resumes_from.is_some();
-                let reads = resumes
-                    || machine.pc().is_some_and(QemuConfig::has_nvram)
-                    || machine.needs_blank_disk(self.state.level);
-                let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
-                ops.extend((!reads || !claims).then_some(Op::Build(token, None)));
-                if claims {
-                    ops.push(Op::Claim(token, None));
-                    ops.extend(self.settle(token, settle));
-                    ops.extend(reads.then_some(Op::Build(token, None)));
-                    ops.push(Op::Built);
-                    ops.extend(resumes.then(|| snapshots(vm, SnapshotChange::Resumed { token })));
-                    ops.push(self.confirm());
-                    ops.push(Op::Run);
-                } else {
-                    ops.extend([Op::Built, self.confirm(), Op::Run, Op::Claim(token, None)]);
-                }
-                ops.push(activated(vm, token));
-                ops
-            }
-            Act::Revert { vm, token, settle } => {
-                let mut ops = vec![Op::EnsureBroker];
-                let is_shared = |vm| self.state.has_shared_disk(vm);
-                ops.extend(
-                    self.vm_record()
-                        .is_some_and(is_shared)
-                        .then_some(Op::LookAtDisks),
-                );
-                // Create the files of pending snapshots first, so that they preserve the current disk contents.
-                let machine = self.vm_record().into_iter();
-                ops.extend(machine.flat_map(|machine| self.make_files(machine, token)));
-                ops.push(Op::Claim(token, None));
-                ops.extend(self.settle(token, settle));
-                ops.extend(self.revert_from(token, DiskPosition::default()));
-                ops.push(snapshots(vm, SnapshotChange::Reverted { token }));
-                ops
-            }
-            Act::KeepSnapshots { vm, token, nonce } => {
-                let Some(machine) = self.vm_record() else {
-                    return Vec::new();
-                };
-                if let Some(Growth { sizes, is_made }) = machine.growth() {
-                    // Record the new size before the guest sees it, so that the next owner opens disks of that size.
-                    let grown = propose(Command::DisksGrown {
-                        vm,
-                        token,
-                        sizes,
-                        told: is_made,
-                    });
-                    return match is_made {
-                        false => vec![Op::EnsureBroker, Op::MakeDisks(token, None), grown],
-                        true => {
-                            let notify = Op::KeepSnapshots(machine.kept_up());
-                            vec![Op::FindMonitor(nonce), notify, grown]
-                        }
-                    };
-                }
-                if self.creates_files_first(machine) {
-                    let mut ops = vec![Op::EnsureBroker];
-                    ops.extend(self.make_files(machine, token));
-                    return ops;
-                }
-                let kept = machine.kept_up();
-                vec![
-                    Op::FindMonitor(nonce),
-                    Op::KeepSnapshots(kept.clone()),
-                    Op::SayKept(nonce, token, kept),
-                ]
-            }
-            Act::ReleaseSnapshots {
-                vm,
-                token,
-                nonce,
-                before,
-            } => {
-                let Some(machine) = self.vm_record() else {
-                    return Vec::new();
-                };
-                let release = MergeChange::Release {
-                    token,
-                    sealed: machine.unsealed(),
-                    closed: machine.unneeded(),
-                };
-                vec![
-                    Op::FindMonitor(nonce),
-                    Op::KeepSnapshots(machine.kept_up_before(before)),
-                    merge(vm, release),
-                ]
-            }
-            Act::AdvanceMerge { vm, change } => vec![merge(vm, change)],
-            Act::SealSnapshots { vm, token } => {
-                let Some(machine) = self.vm_record() else {
-                    return Vec::new();
-                };
-                let claims = !self.state.files_to_seal(machine).is_empty();
-                let mut ops = match (machine.ownership.settle, claims) {
-                    (false, _) => Vec::new(),
-                    (true, false) => vec![Op::Settle],
-                    (true, true) => vec![
-                        Op::EnsureBroker,
-                        Op::ClaimRetired(token),
-                        Op::Settle,
-                        Op::CommitRetired(token),
-                    ],
-                };
-                let release = MergeChange::Release {
-                    token,
-                    sealed: machine.unsealed(),
-                    closed: Vec::new(),
-                };
-                ops.push(merge(vm, release));
-                ops
-            }
-            Act::MergeSnapshot { .. } => match self.vm_record().and_then(Vm::merge) {
-                Some(merge) => vec![
-                    Op::EnsureBroker,
-                    self.confirm(),
-                    Op::StillMerging(merge.source.id),
-                    Op::Merge(merge.source.id),
-                ],
-                None => Vec::new(),
-            },
-            Act::TellWishes { nonce, .. } => vec![Op::TellWishes(nonce)],
-            Act::SetDevices { nonce, .. } => vec![Op::SetDevices(nonce)],
-            Act::Hotplug { vm, token, step } => {
-                let mut ops = Vec::new();
-                if let (HotplugStep::Attach { device, .. }, Some(machine)) =
-                    (&step, self.vm_record())
-                {
-                    let changes = self.state.device_changes(machine);
-                    if changes.new_disk(*device).is_some_and(|disk| !disk.made) {
-                        ops = vec![Op::EnsureBroker, Op::MakeNewDisk(token, *device)];
-                    }
-                }
-                ops.push(hotplug(vm, token, step));
-                ops
-            }
-            Act::CopyDisks {
-                migration, nonce, ..
-            } => {
-                // The reserved token changes with each re-key, while the files keep the first one.
-                let known = self.state.migrations.get(&migration);
-                let copy = known.and_then(|known| known.disks.iter().find(|disk| !disk.made));
-                copy.map_or(Vec::new(), |copy| {
-                    vec![
-                        Op::EnsureBroker,
-                        Op::MakeDisks(copy.since, Some(migration)),
-                        Op::CopyDisks(nonce, migration),
-                    ]
-                })
-            }
-            Act::SwitchDisks {
-                migration, expects, ..
-            } => {
-                vec![propose(Command::SwitchDisks { migration, expects })]
-            }
+            // Ownership.
+            Act::Start { vm, token, settle } => self.start(vm, token, settle),
             Act::TakeUpToken {
                 vm,
                 token,
                 settle,
                 nonce,
-            } => {
-                let mut ops = vec![
-                    Op::EnsureBroker,
-                    Op::FindMonitor(nonce),
-                    Op::Claim(token, None),
-                ];
-                ops.extend(self.settle(token, settle));
-                ops.extend([
-                    self.confirm(),
-                    Op::Allowed(token),
-                    Op::Rekey(token),
-                    Op::Run,
-                    activated(vm, token),
-                ]);
-                ops
-            }
-            Act::Thaw { nonce, .. } => vec![
-                Op::FindMonitor(nonce),
-                Op::ClaimOfOneThatRan,
-                self.confirm(),
-                Op::Run,
-            ],
-            Act::Kill { nonce, why, .. } => vec![Op::LookAgain(nonce), Op::End(nonce, why)],
-            Act::DiscardIncoming { nonce, .. } => {
-                vec![Op::End(nonce, "its migration was aborted".to_owned())]
-            }
-            Act::StopGuest { token, forced, .. } => {
-                vec![Op::Stop(token, forced), Op::AwaitStop(token)]
-            }
+            } => self.adopt_token(vm, token, settle, Nonce(nonce)),
+            Act::Thaw { nonce, .. } => self.thaw(Nonce(nonce)),
             Act::Rekey {
                 vm,
                 expects,
                 settle,
                 reason,
-            } => {
-                let command = Command::Rekey {
-                    vm,
-                    node: me,
-                    expects,
-                    above: None,
-                    settle,
-                    reason,
-                };
-                let mut ops = vec![
-                    Op::Refresh(expects),
-                    Op::UnlessRunning(expects, Box::new(command)),
-                ];
-                // Check that the storage responds first. An unanswered claim would make the new token unusable.
-                let made = self.vm_record().is_some_and(Vm::disks_made);
-                if made && (settle || self.work.failures > 0) {
-                    ops.insert(0, Op::LookAtDisks);
-                } else if made {
-                    ops.insert(0, Op::LookIfRefused);
-                }
-                ops
-            }
+            } => self.request_token(vm, expects, settle, reason),
+            Act::Activated { vm, token } => vec![self.activated(vm, token)],
             Act::Release {
                 vm,
                 expects,
                 reason,
             } => vec![propose(Command::Release {
                 vm,
-                node: me,
+                node,
                 expects,
                 reason,
             })],
-            Act::Activated { vm, token } => vec![activated(vm, token)],
+
+            // Monitors.
+            Act::TellWishes { nonce, .. } => vec![Op::SendPowerRequests {
+                nonce: Nonce(nonce),
+            }],
+            Act::SetDevices { nonce, .. } => vec![Op::SetDevices {
+                nonce: Nonce(nonce),
+            }],
+            Act::Hotplug { vm, token, step } => self.hotplug(vm, token, step),
             Act::Rebooted { vm, token, reboots } => vec![propose(Command::Rebooted {
                 vm,
-                node: me,
+                node,
                 token,
                 reboots,
             })],
-            Act::PrepareIncoming { migration, .. } => {
-                match self
-                    .state
-                    .migrations
-                    .get(&migration)
-                    .map(|known| &known.state)
-                {
-                    Some(MigrationState::Active { reserved, .. }) => {
-                        let along = self.state.migrations.get(&migration);
-                        let mut ops = Vec::new();
-                        if along.is_some_and(|it| !it.disks.is_empty() || it.is_import()) {
-                            ops.push(Op::EnsureBroker);
-                            ops.push(Op::MakeDisks(*reserved, Some(migration)));
-                        }
-                        ops.extend(match along.is_none_or(|it| it.is_live()) {
-                            true => [Op::Build(*reserved, Some(migration)), Op::Built],
-                            false => [
-                                Op::FetchFiles(migration),
-                                propose(RemoteCommand::Complete { migration }.into()),
-                            ],
-                        });
-                        ops
-                    }
-                    _ => Vec::new(),
-                }
+            Act::StopGuest { token, forced, .. } => {
+                vec![Op::StopGuest { token, forced }, Op::AwaitStop { token }]
             }
-            Act::Send { migration, .. } => {
-                match self
-                    .state
-                    .migrations
-                    .get(&migration)
-                    .map(|known| &known.state)
-                {
-                    Some(MigrationState::Active { .. }) => {
-                        vec![Op::AskReady(migration), Op::Send(migration)]
-                    }
-                    _ => Vec::new(),
-                }
+            Act::Kill { nonce, why, .. } => {
+                let nonce = Nonce(nonce);
+                vec![
+                    Op::RefreshIfUnstarted { nonce },
+                    Op::Terminate { nonce, why },
+                ]
             }
-            Act::CancelSend { migration, .. } => vec![Op::CancelSend(migration)],
+
+            // Snapshots.
+            Act::Revert { vm, token, settle } => self.revert(vm, token, settle),
+            Act::KeepSnapshots { vm, token, nonce } => self.keep_snapshots(vm, token, Nonce(nonce)),
+            Act::ReleaseSnapshots {
+                vm,
+                token,
+                nonce,
+                before,
+            } => self.release_snapshots(vm, token, Nonce(nonce), before),
+            Act::SealSnapshots { vm, token } => self.seal_snapshots(vm, token),
+            Act::MergeSnapshot { .. } => self.merge_snapshot(),
+            Act::AdvanceMerge { vm, change } => vec![propose_merge(vm, change)],
+
+            // Migration.
+            Act::PrepareIncoming { migration, .. } => self.prepare_incoming(migration),
+            Act::Send { migration, .. } => self.send_when_ready(migration),
             Act::ClaimForCutover {
                 reserved,
                 migration,
                 ..
-            } => {
-                if self.safeguards.hold(Safeguard::ClaimBeforeCutover) {
-                    let claim = Op::Claim(reserved, Some(migration));
-                    vec![claim, Op::LearnClaimed(reserved)]
-                } else {
-                    vec![Op::LearnClaimed(reserved)]
-                }
-            }
+            } => self.claim_for_cutover(migration, reserved),
             Act::RenewToken {
                 migration, burnt, ..
             } => vec![propose(Command::RenewMigrationToken { migration, burnt })],
-            Act::ProposeCutover {
-                migration, claimed, ..
-            } if self.state.remotes.imports.contains_key(&migration) => {
-                vec![Op::AskCommit(migration, claimed)]
-            }
             Act::ProposeCutover {
                 migration,
                 expects,
                 claimed,
                 post_copy,
                 ..
-            } => {
-                let mut ops = vec![propose(Command::Cutover {
-                    migration,
-                    expects,
-                    claimed,
-                    post_copy,
-                })];
-                if !self.safeguards.hold(Safeguard::ClaimBeforeCutover) {
-                    ops.push(Op::Claim(claimed, Some(migration)));
-                }
-                ops
-            }
+            } => self.cut_over(migration, expects, claimed, post_copy),
+            Act::RunAfterCutover {
+                vm, token, nonce, ..
+            } => self.run_after_cutover(vm, token, Nonce(nonce)),
             Act::EndPostCopy {
                 migration, lost, ..
             } => vec![propose(Command::EndPostCopy { migration, lost })],
-            Act::LeaveCopies { migration, .. } => {
-                vec![propose(Command::LeaveCopies { migration })]
+            Act::ReportMigration { migration, .. } => vec![Op::ReportMigration { migration }],
+            Act::CopyDisks {
+                migration, nonce, ..
+            } => self.copy_disks(migration, Nonce(nonce)),
+            Act::SwitchDisks {
+                migration, expects, ..
+            } => {
+                vec![propose(Command::SwitchDisks { migration, expects })]
             }
             Act::ProposeAbort {
                 migration, reason, ..
-            } => vec![abort(migration, &reason)],
-            Act::RunAfterCutover {
-                vm, token, nonce, ..
-            } => {
-                let kept = self.vm_record().map(Vm::kept_up).unwrap_or_default();
-                vec![
-                    Op::FindMonitor(nonce),
-                    Op::ClaimByCutover(token),
-                    // The token may have been renewed since the monitor started.
-                    Op::Rekey(token),
-                    // Any snapshot taken since then must be active here before the guest writes.
-                    Op::KeepMore(kept),
-                    Op::Run,
-                    activated(vm, token),
-                ]
+            } => vec![propose_abort(migration, &reason)],
+            Act::CancelSend { migration, .. } => vec![Op::CancelSend { migration }],
+            Act::DiscardIncoming { nonce, .. } => {
+                vec![Op::Terminate {
+                    nonce: Nonce(nonce),
+                    why: "its migration was aborted".to_owned(),
+                }]
             }
-            Act::ReportMigration { migration, .. } => vec![Op::Report(migration)],
+            Act::LeaveCopies { migration, .. } => {
+                vec![propose(Command::LeaveCopies { migration })]
+            }
         }
     }
 
-    /// Returns one part of a revert. Each part confirms the token again, which sets its write deadline.
-    pub(super) fn revert_from(&self, token: Token, from: DiskPosition) -> [Op; 3] {
-        [self.confirm(), Op::Allowed(token), Op::Revert(token, from)]
-    }
-
-    /// Whether to create a running VM's missing snapshot files before updating its monitor.
-    fn creates_files_first(&self, machine: &Vm) -> bool {
-        // Creating files fails on a full volume, so steps that free space go first.
-        let must_wait = match self.state.level >= SNAPSHOT_MERGES {
-            true => machine.first_pending_snapshot().is_some() || machine.must_merge_first(),
-            false => !machine.unneeded().is_empty() && machine.saving().is_none(),
+    fn start(&self, vm: VmId, token: Token, settle: bool) -> Vec<Op> {
+        let Some(record) = self.vm_record() else {
+            return vec![Op::CheckOwnership { token }];
         };
-        !machine.snapshots_made() && !must_wait
+        let mut ops = vec![Op::EnsureBroker];
+        let asks = self.safeguards.hold(Safeguard::RecoveryAsksForDisks);
+        if (record.unheard.is_some() && asks) || self.state.has_shared_disk(record) {
+            ops.push(Op::ReadDiskTokens);
+        }
+        ops.extend(self.create_files(record, token));
+        // Before its first permit a monitor only looks up its disks, so it can start in parallel with the
+        // claim. A monitor that loads NVRAM or saved memory, or checks a disk's contents, must wait until the
+        // disks are claimed and settled, because the previous owner could still change that data.
+        let resumes = record.resumes_from.is_some();
+        let reads = resumes
+            || record.pc().is_some_and(QemuConfig::has_nvram)
+            || record.needs_blank_disk(self.state.level);
+        let spawn = || Op::SpawnMonitor {
+            token,
+            incoming: None,
+        };
+        let claims = self.safeguards.hold(Safeguard::ClaimBeforeRun);
+        ops.extend((!reads || !claims).then(spawn));
+        if claims {
+            ops.push(Op::claim(token));
+            ops.extend(self.settle(token, settle));
+            ops.extend(reads.then(spawn));
+            ops.push(Op::AwaitMonitor);
+            ops.extend(resumes.then(|| propose_snapshot(vm, SnapshotChange::Resumed { token })));
+            ops.push(self.confirm());
+            ops.push(Op::Run);
+        } else {
+            ops.extend([Op::AwaitMonitor, self.confirm(), Op::Run, Op::claim(token)]);
+        }
+        ops.push(self.activated(vm, token));
+        ops
     }
 
-    /// Returns the operations that create missing disk and snapshot files and record them in the log.
-    fn make_files(&self, machine: &Vm, token: Token) -> Vec<Op> {
-        let vm = machine.id;
-        let mut ops = Vec::new();
-        if !machine.disks_made() || !machine.snapshots_made() {
-            ops.push(Op::MakeDisks(token, None));
-        }
-        if !machine.disks_made() {
-            ops.push(propose(Command::DisksMade { vm, token }));
-        }
-        if !machine.snapshots_made() {
-            let until = self.state.applied;
-            ops.push(snapshots(vm, SnapshotChange::Made { token, until }));
+    /// Resumes an existing monitor under a new token.
+    fn adopt_token(&self, vm: VmId, token: Token, settle: bool, nonce: Nonce) -> Vec<Op> {
+        let mut ops = vec![
+            Op::EnsureBroker,
+            Op::SelectMonitor { nonce },
+            Op::claim(token),
+        ];
+        ops.extend(self.settle(token, settle));
+        ops.extend([
+            self.confirm(),
+            Op::CheckOwnership { token },
+            Op::RekeyMonitor { token },
+            Op::Run,
+            self.activated(vm, token),
+        ]);
+        ops
+    }
+
+    /// Resumes a frozen monitor whose token has not changed.
+    fn thaw(&self, nonce: Nonce) -> Vec<Op> {
+        vec![
+            Op::SelectMonitor { nonce },
+            Op::ProveClaimByMonitor,
+            self.confirm(),
+            Op::Run,
+        ]
+    }
+
+    /// Asks the log for a new token.
+    fn request_token(&self, vm: VmId, expects: Token, settle: bool, reason: String) -> Vec<Op> {
+        let command = Command::Rekey {
+            vm,
+            node: self.me,
+            expects,
+            above: None,
+            settle,
+            reason,
+        };
+        let mut ops = vec![
+            Op::RefreshByToken { token: expects },
+            Op::ProposeUnlessRunning {
+                token: expects,
+                command: Box::new(command),
+            },
+        ];
+        // Check that the storage responds first. An unanswered claim would make the new token unusable.
+        let made = self.vm_record().is_some_and(Vm::disks_made);
+        if made && (settle || self.work.failures > 0) {
+            ops.insert(0, Op::ReadDiskTokens);
+        } else if made {
+            ops.insert(0, Op::ReadDiskTokensIfRefused);
         }
         ops
     }
 
-    /// See [`Op::SayKept`].
-    pub(super) fn report_kept_snapshots(
-        &self,
-        monitor: Option<&MonitorView>,
-        token: Token,
-        kept: &[SnapshotId],
-    ) -> Option<Op> {
-        let machine = self.vm_record()?;
-        let saved = match machine.saving() {
-            None => None,
-            Some(snapshot) => {
-                let is_done =
-                    |it: &&MonitorView| !it.attends.saving && it.snapshots.contains(&snapshot.id);
-                monitor.filter(is_done)?.attends.saved
+    fn hotplug(&self, vm: VmId, token: Token, step: HotplugStep) -> Vec<Op> {
+        let mut ops = Vec::new();
+        if let (HotplugStep::Attach { device, .. }, Some(record)) = (&step, self.vm_record()) {
+            let changes = self.state.device_changes(record);
+            if changes.new_disk(*device).is_some_and(|disk| !disk.made) {
+                ops = vec![
+                    Op::EnsureBroker,
+                    Op::CreateDisk {
+                        token,
+                        device: *device,
+                    },
+                ];
             }
-        };
-        let quiesce = monitor.and_then(|monitor| monitor.attends.quiesce);
-        let change = SnapshotChange::Kept {
-            token,
-            snapshots: kept.to_vec(),
-            saved,
-            quiesce: quiesce.filter(|_| self.state.level >= GUEST_TIMEOUTS),
-        };
-        Some(snapshots(machine.id, change))
+        }
+        ops.push(propose_hotplug(vm, token, step));
+        ops
     }
 
-    fn confirm(&self) -> Op {
-        if self.safeguards.hold(Safeguard::ConfirmAfterClaim) {
-            Op::Confirm
-        } else {
-            Op::ConfirmByDecision
+    /// Returns the operations that create missing disk and snapshot files and record them in the log.
+    fn create_files(&self, record: &Vm, token: Token) -> Vec<Op> {
+        let vm = record.id;
+        let mut ops = Vec::new();
+        if !record.disks_made() || !record.snapshots_made() {
+            ops.push(Op::prepare_disks(token));
         }
+        if !record.disks_made() {
+            ops.push(propose(Command::DisksMade { vm, token }));
+        }
+        if !record.snapshots_made() {
+            let until = self.state.applied;
+            ops.push(propose_snapshot(vm, SnapshotChange::Made { token, until }));
+        }
+        ops
     }
 
     /// Returns the operations that, after a takeover, wait for the previous owner's in-flight writes and flush them to
@@ -577,8 +293,21 @@ impl Flow {
             ops.push(Op::Settle);
         }
         if self.safeguards.hold(Safeguard::CommitOnTakeover) {
-            ops.push(Op::VerifyAndCommit(token));
+            ops.push(Op::VerifyAndCommit { token });
         }
         ops
+    }
+
+    fn confirm(&self) -> Op {
+        if self.safeguards.hold(Safeguard::ConfirmAfterClaim) {
+            Op::Confirm
+        } else {
+            Op::AssumeConfirmed
+        }
+    }
+
+    fn activated(&self, vm: VmId, token: Token) -> Op {
+        let node = self.me;
+        propose(Command::Activated { vm, node, token })
     }
 }

@@ -4,6 +4,7 @@
 //! to be current (the *confirmation*), within the lease held before that confirmation. Branches for disabled safeguards
 //! run only in the simulation.
 
+use super::op::Nonce;
 use super::{Failure, FailureKind, Flow, FlowContext, OpStart};
 use crate::ids::Token;
 use crate::node::agent::permit_allowed;
@@ -22,7 +23,7 @@ impl Flow {
     }
 
     /// Checks that a quorum confirmed `token` as current, which must precede passing it to the monitor.
-    pub(super) fn allowed(&self, token: Token) -> OpStart {
+    pub(super) fn check_ownership(&self, token: Token) -> OpStart {
         let Some(confirm) = &self.proofs.confirm else {
             return OpStart::log("ownership was not confirmed by a quorum");
         };
@@ -32,7 +33,7 @@ impl Flow {
         }
     }
 
-    pub(super) fn find_monitor(&mut self, nonce: u64, seen: &FlowContext) -> OpStart {
+    pub(super) fn select_monitor(&mut self, nonce: Nonce, seen: &FlowContext) -> OpStart {
         match seen.monitor(nonce) {
             Some(monitor) => {
                 self.proofs.monitor = Some(monitor.clone());

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::op::Nonce;
 use crate::ids::{MigrationId, NodeId, SnapshotId, Token, VmId};
 use crate::node::agent::{Ended, MonitorView};
 use crate::node::permit::RunPermit;
@@ -25,7 +26,7 @@ pub struct FlowContext {
 }
 
 impl FlowContext {
-    pub(super) fn monitor(&self, nonce: u64) -> Option<&MonitorView> {
+    pub(super) fn monitor(&self, Nonce(nonce): Nonce) -> Option<&MonitorView> {
         self.monitors.iter().find(|monitor| monitor.nonce == nonce)
     }
 
