@@ -13,7 +13,7 @@ mod cluster;
 mod discovery;
 mod error;
 mod host_shutdown;
-pub(crate) mod mail;
+mod mail;
 mod monitoring;
 mod network;
 mod node;

@@ -22,6 +22,9 @@
 //! | [`backup`] | Backups of the cluster state | Resources |
 //! | `activity` | Audits refusals, consoles and downloads | Resources |
 //! | [`member`] | Handles that the tasks and APIs of a running node share | Member |
+//! | `secrets` | Decrypts the stored secrets for external servers | Clients |
+//! | `ldap` | Finds accounts and groups in a directory | Clients |
+//! | `smtp` | Sends one mail | Clients |
 //! | `load` | Shares the balancer's load statistics with the leader | Tasks |
 //! | `history` | A month of the resource usage of VMs, hosts and volumes | Tasks |
 //! | `remote` | Sends requests to paired clusters | Tasks |
@@ -72,6 +75,7 @@ pub mod host_stop;
 pub mod https;
 pub mod identity;
 pub mod join;
+mod ldap;
 pub mod lease;
 mod load;
 pub mod local_client;
@@ -88,7 +92,9 @@ pub mod peer_service;
 pub mod recover;
 mod remote;
 mod remote_service;
+mod secrets;
 pub mod service;
+mod smtp;
 pub mod telemetry;
 pub mod trust;
 pub mod watchdog_device;

@@ -16,9 +16,9 @@ use proto::peer::peer_client::PeerClient;
 
 use self::outbox::Outbox;
 use crate::admin::NodeBackend;
-use crate::admin::mail::smtp::{self, Recipients, SendError};
 use crate::faults::OptionalPart;
 use crate::member::{Member, NodeHandle};
+use crate::smtp::{self, Recipients, SendError};
 use crate::webhook::{self, tracker::Tracker};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

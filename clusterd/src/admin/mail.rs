@@ -1,7 +1,5 @@
 //! The `Mail` gRPC service, which configures and tests alerts by mail.
 
-pub(crate) mod smtp;
-
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +16,13 @@ use rustls::pki_types::DnsName;
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
 
-use self::smtp::{Letter, Recipients};
 use super::access::providers::{self, text};
 use super::error::{invalid, rejected, status};
 use super::pipeline::grpc_service;
 use super::service::parse_change;
 use super::{AdminService, BackendError, NodeBackend, Principal};
 use crate::member::NodeHandle;
+use crate::smtp::{self, Letter, Recipients};
 
 /// Use a mailing list for more.
 const RECIPIENTS_MAX: usize = 32;

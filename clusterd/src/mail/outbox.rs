@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use crate::admin::mail::smtp::Letter;
+use crate::smtp::Letter;
 use crate::webhook::tracker::{Notification, Role};
 
 /// A notification waits this long for others with the same cause.

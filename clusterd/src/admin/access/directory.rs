@@ -5,15 +5,8 @@
 //!  verify: groups ─► bind as the person ─► Verified                                   (the same server)
 //! ```
 
-mod client;
-mod connection;
-mod error;
-mod groups;
-mod people;
 pub(in crate::admin) mod recheck;
-mod server;
 mod settings;
-mod tree;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,14 +16,14 @@ use cluster_model::replicated::state::sign_in::{Grant, Realm};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
-use self::client::Client;
-use self::connection::Bind;
-use self::error::{DirectoryError, within};
-use self::groups::Groups;
-use self::people::Person;
-use self::tree::{Found, Tree};
 use super::sign_in::Verified;
 use crate::admin::error::status;
+use crate::ldap::client::Client;
+use crate::ldap::connection::Bind;
+use crate::ldap::error::{DirectoryError, within};
+use crate::ldap::groups::{self, Groups};
+use crate::ldap::people::{self, Person};
+use crate::ldap::tree::{Found, Tree};
 use crate::member::NodeHandle;
 
 /// Anyone can cause a lookup, and each has its own connection.

@@ -14,6 +14,7 @@ use crate::admin::error::{invalid, status};
 use crate::admin::principal::{self, Principal};
 use crate::host::accounts;
 use crate::member::NodeHandle;
+use crate::secrets;
 
 /// With a certificate and a secret, this many groups still fit into one log entry.
 const GROUPS_MAX: usize = 128;
@@ -94,26 +95,10 @@ pub(in crate::admin) fn seal(
     sealed.map_err(|error| status(Code::Internal, "E-INTERNAL", error.to_string()))
 }
 
-/// Decrypts a stored secret, and gets its key from another node if necessary.
-pub(in crate::admin) async fn open(
-    node: &NodeHandle,
-    secret: Option<&Account>,
-) -> Result<String, Status> {
-    let Some(secret) = secret else {
-        return Ok(String::new());
-    };
-    let keeper = &node.shared.keeper;
-    if keeper.account_key(secret).is_none() {
-        accounts::fetch_key(&node.state(), None, (keeper, node.dialer()), secret).await;
-    }
-    let bytes = keeper.open_account(secret).ok_or_else(|| {
-        let message = format!(
-            "no reachable node has the key to the stored {}, as after a restore on new hosts; enter that secret again in the sign-in settings",
-            secret.user
-        );
-        status(Code::Unavailable, "E-PROVIDER", message)
-    })?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+/// Decrypts a stored secret for an API call.
+pub(super) async fn open(node: &NodeHandle, secret: Option<&Account>) -> Result<String, Status> {
+    let opened = secrets::open(node, secret).await;
+    opened.map_err(|error| status(Code::Unavailable, "E-PROVIDER", error.to_string()))
 }
 
 pub(super) fn tag_names(grant: &Grant) -> Vec<String> {

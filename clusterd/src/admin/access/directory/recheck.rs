@@ -8,12 +8,12 @@ use cluster_model::ClusterState;
 use cluster_model::replicated::command::SignInCommand;
 use cluster_model::replicated::state::sign_in::{Directory, Grant, Realm};
 
-use super::client::Client;
-use super::error::DirectoryError;
-use super::groups::{self, Groups};
-use super::people;
-use super::tree::{Found, Tree};
 use crate::faults::OptionalPart;
+use crate::ldap::client::Client;
+use crate::ldap::error::DirectoryError;
+use crate::ldap::groups::{self, Groups};
+use crate::ldap::people;
+use crate::ldap::tree::{Found, Tree};
 use crate::member::NodeHandle;
 
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

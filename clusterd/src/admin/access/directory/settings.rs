@@ -12,17 +12,17 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::client::Client;
-use super::error::DirectoryError;
-use super::groups::{self, Groups};
-use super::people;
-use super::server::{Server, tls_config};
-use super::tree::{Found, Tree};
 use crate::admin::access::accounts::AccountsService;
 use crate::admin::access::providers::{self, text};
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::parse_change;
+use crate::ldap::client::Client;
+use crate::ldap::error::DirectoryError;
+use crate::ldap::groups::{self, Groups};
+use crate::ldap::people;
+use crate::ldap::server::{Server, tls_config};
+use crate::ldap::tree::{Found, Tree};
 
 /// Each silent server delays a sign-in by a few seconds.
 const SERVERS_MAX: usize = 8;

@@ -26,10 +26,10 @@ const DEPTH_MAX: usize = 16;
 type Key = Vec<u8>;
 
 /// The configured groups on one server.
-pub(super) struct Groups {
+pub(crate) struct Groups {
     usable: Vec<(Key, GroupGrant)>,
     /// Describes the others, which give no access.
-    pub(super) problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -45,7 +45,7 @@ enum Unusable {
 }
 
 impl Groups {
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         tree: &Tree,
         configured: &[GroupGrant],
     ) -> Result<Groups, DirectoryError> {
@@ -64,7 +64,7 @@ impl Groups {
     }
 
     /// Returns the groups that a person belongs to, directly or through other groups.
-    pub(super) async fn of(
+    pub(crate) async fn of(
         &self,
         tree: &Tree,
         person: &Person,
@@ -78,7 +78,7 @@ impl Groups {
     }
 }
 
-pub(super) fn grant(groups: &[GroupGrant]) -> Option<Grant> {
+pub(crate) fn grant(groups: &[GroupGrant]) -> Option<Grant> {
     Grant::combine(groups.iter().map(|it| &it.grant))
 }
 

@@ -28,14 +28,14 @@ const ABSENT: [u32; 3] = [10, 32, 34];
 /// Invalid credentials, and the codes with which some servers report a locked, disabled or passwordless account.
 const ACCOUNT_REFUSED: [u32; 4] = [49, 19, 48, 53];
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     ldap: Ldap,
     /// Owns the socket, and closes it when dropped.
     _driver: JoinSet<()>,
 }
 
 /// The verdict on a password.
-pub(super) enum Bind {
+pub(crate) enum Bind {
     Accepted,
     /// With the server's answer.
     Refused(String),
@@ -67,7 +67,7 @@ impl Connection {
         })
     }
 
-    pub(super) async fn bind(&self, name: &str, password: &str) -> Result<Bind, DirectoryError> {
+    pub(crate) async fn bind(&self, name: &str, password: &str) -> Result<Bind, DirectoryError> {
         if could_be_anonymous(name, password) {
             return Ok(Bind::Refused("the name or password is empty".to_owned()));
         }

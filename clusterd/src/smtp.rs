@@ -11,11 +11,11 @@ use lettre::transport::smtp::extension::ClientId;
 use lettre::transport::smtp::{self, AsyncSmtpTransport};
 use lettre::{AsyncTransport, Message, Tokio1Executor};
 
-use crate::admin::access::providers;
 use crate::member::NodeHandle;
+use crate::secrets;
 
 /// The limit on a whole delivery, from the name lookup to the server's last reply.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds the part of an error that the server chooses.
 const REPLY_BYTES_MAX: usize = 240;
 
@@ -57,7 +57,7 @@ pub(crate) async fn send(
     letter: &Letter,
     recipients: Recipients,
 ) -> Result<(), SendError> {
-    let password = providers::open(node, mail.password.as_ref()).await;
+    let password = secrets::open(node, mail.password.as_ref()).await;
     let password = password.map_err(|_| SendError::Password)?;
     let cluster = (node.state().cluster.as_ref()).map(|it| it.name.to_string());
     let message = compose(mail, &cluster.unwrap_or_default(), letter)?;
@@ -93,7 +93,7 @@ pub(crate) async fn send(
 }
 
 /// Trusts only `ca_pem`, or the system's authorities if it is empty.
-pub(super) fn tls_parameters(host: &str, ca_pem: &str) -> Result<TlsParameters, smtp::Error> {
+pub(crate) fn tls_parameters(host: &str, ca_pem: &str) -> Result<TlsParameters, smtp::Error> {
     let builder = TlsParameters::builder(host.to_owned());
     if ca_pem.is_empty() {
         return builder.build();

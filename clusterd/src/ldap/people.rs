@@ -30,19 +30,19 @@ const DAY_MS: i64 = 86_400_000;
 
 /// A person's account.
 #[derive(Debug)]
-pub(super) struct Person {
-    pub(super) dn: String,
+pub(crate) struct Person {
+    pub(crate) dn: String,
     /// `ATTRIBUTE:HEX`, with one of [`IDENTIFIERS`].
-    pub(super) subject: String,
-    pub(super) login: String,
+    pub(crate) subject: String,
+    pub(crate) login: String,
     /// The name in the member lists of POSIX groups.
-    pub(super) uid: Option<String>,
+    pub(crate) uid: Option<String>,
     is_switched_off: bool,
     expires_at_ms: Option<i64>,
 }
 
 /// Looks up `user`, `DOMAIN\user` or `user@domain`.
-pub(super) async fn by_name(tree: &Tree, typed: &str) -> Result<Found<Person>, DirectoryError> {
+pub(crate) async fn by_name(tree: &Tree, typed: &str) -> Result<Found<Person>, DirectoryError> {
     // Samba ends a value at a null character.
     if typed.contains(user_text::escape::is_control) {
         return Ok(Found::Nothing);
@@ -55,7 +55,7 @@ pub(super) async fn by_name(tree: &Tree, typed: &str) -> Result<Found<Person>, D
 }
 
 /// Looks up the account of a session. The subject of another kind of directory matches nothing.
-pub(super) async fn by_subject(
+pub(crate) async fn by_subject(
     tree: &Tree,
     subject: &str,
 ) -> Result<Found<Person>, DirectoryError> {
@@ -147,7 +147,7 @@ impl Person {
 
     /// Whether the account is disabled or has expired. A lockout does not count, or anyone could end a person's sessions
     /// with wrong passwords.
-    pub(super) fn is_disabled(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_disabled(&self, now_ms: u64) -> bool {
         self.is_switched_off || self.expires_at_ms.is_some_and(|it| it <= now_ms as i64)
     }
 }

@@ -13,8 +13,8 @@ use super::error::DirectoryError;
 use super::people::Person;
 use super::server::{Server, tls_config};
 use super::tree::{self, Domain, Tree, dns_name};
-use crate::admin::access::providers;
 use crate::member::NodeHandle;
+use crate::secrets;
 
 /// The pause after a refusal of the service account. Lockout policies usually forget a failure after at most 30 minutes.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(35 * 60);
@@ -24,8 +24,8 @@ const TLS_CONFIG_AGE_MAX: Duration = Duration::from_secs(60);
 /// The client of the stored settings.
 static CURRENT: Mutex<Option<Arc<Client>>> = Mutex::const_new(None);
 
-pub(super) struct Client {
-    pub(super) settings: Arc<Directory>,
+pub(crate) struct Client {
+    pub(crate) settings: Arc<Directory>,
     password: String,
     tls: Mutex<Option<(Instant, Arc<ClientConfig>)>>,
     /// The position of the server to try first.
@@ -35,7 +35,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(settings: Arc<Directory>, password: String) -> Client {
+    pub(crate) fn new(settings: Arc<Directory>, password: String) -> Client {
         Client {
             settings,
             password,
@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Returns the client of the cluster's directory. Changing the settings, or entering the password again, replaces it.
-    pub(super) async fn current(node: &NodeHandle) -> Result<Option<Arc<Client>>, DirectoryError> {
+    pub(crate) async fn current(node: &NodeHandle) -> Result<Option<Arc<Client>>, DirectoryError> {
         let mut current = CURRENT.lock().await;
         let stored = node.state().sign_in.directory.clone();
         let Some(settings) = stored else {
@@ -55,16 +55,15 @@ impl Client {
         };
         current.take_if(|it| it.settings != settings);
         if current.is_none() {
-            let password = providers::open(node, settings.bind_password.as_ref()).await;
-            let password =
-                password.map_err(|it| DirectoryError::StoredPassword(it.message().into()))?;
+            let password = secrets::open(node, settings.bind_password.as_ref()).await;
+            let password = password.map_err(|it| DirectoryError::StoredPassword(it.to_string()))?;
             *current = Some(Arc::new(Client::new(settings, password)));
         }
         Ok((*current).clone())
     }
 
     /// Runs `work` on one server after another, until it succeeds.
-    pub(super) async fn on_any_server<T, W>(
+    pub(crate) async fn on_any_server<T, W>(
         &self,
         work: impl Fn(Tree) -> W,
     ) -> Result<T, DirectoryError>
@@ -91,18 +90,18 @@ impl Client {
         Err(DirectoryError::Servers(failures))
     }
 
-    pub(super) async fn open(&self, url: &str) -> Result<Tree, DirectoryError> {
+    pub(crate) async fn open(&self, url: &str) -> Result<Tree, DirectoryError> {
         let (server, tls) = (Server::parse(url)?, self.tls().await?);
         let connection = Connection::open(&server, tls).await?;
         Tree::open(self.bind_service(connection).await?, &self.settings).await
     }
 
     /// Ends the pause after a refusal, so that the service account is tried once more.
-    pub(super) async fn forget_refusal(&self) {
+    pub(crate) async fn forget_refusal(&self) {
         *self.refusal.lock().await = None;
     }
 
-    pub(super) fn is_service_account(&self, account: &Person) -> bool {
+    pub(crate) fn is_service_account(&self, account: &Person) -> bool {
         let name = self.settings.bind_user.to_lowercase();
         let bare = name.rsplit('\\').next().and_then(|it| it.split('@').next());
         let spaceless = |dn: &str| dn.to_lowercase().replace(' ', "");

@@ -9,27 +9,27 @@ use super::error::DirectoryError;
 /// The capability that Active Directory's domain controllers announce.
 const ACTIVE_DIRECTORY: &[u8] = b"1.2.840.113556.1.4.800";
 
-pub(super) struct Tree {
-    pub(super) connection: Connection,
+pub(crate) struct Tree {
+    pub(crate) connection: Connection,
     pub(super) layout: Layout,
 }
 
-pub(super) struct Layout {
+pub(crate) struct Layout {
     /// The distinguished name of the subtree, as the server spells it.
     pub(super) base: String,
-    pub(super) user_attribute: String,
+    pub(crate) user_attribute: String,
     /// Set in Active Directory.
     pub(super) domain: Option<Domain>,
 }
 
 /// An Active Directory domain.
-pub(super) struct Domain {
+pub(crate) struct Domain {
     pub(super) dn: String,
     pub(super) configuration_dn: String,
 }
 
 /// The result of a search that must match one object.
-pub(super) enum Found<T> {
+pub(crate) enum Found<T> {
     Nothing,
     One(T),
     Several,

@@ -20,7 +20,7 @@ const EXTENDED_RESPONSE: u64 = 24;
 const START_TLS_ANSWER_BYTES_MAX: usize = 256;
 
 #[derive(Debug, PartialEq)]
-pub(super) struct Server {
+pub(crate) struct Server {
     host: String,
     port: u16,
     uses_start_tls: bool,
@@ -28,7 +28,7 @@ pub(super) struct Server {
 
 impl Server {
     /// Refuses IPv6 addresses, because ldap3 would look for their brackets in the certificate.
-    pub(super) fn parse(text: &str) -> Result<Server, DirectoryError> {
+    pub(crate) fn parse(text: &str) -> Result<Server, DirectoryError> {
         let url = reqwest::Url::parse(text).map_err(|_| DirectoryError::Url)?;
         let (uses_start_tls, usual_port) = match url.scheme() {
             "ldap" => (true, 389),
@@ -95,7 +95,7 @@ fn result_code(message: StructureTag) -> Option<Vec<u8>> {
 
 /// Trusts the authorities in `ca_pem` or, if it is empty, reads those of the host. Allows TLS 1.2, because Windows
 /// Server 2019 has nothing newer.
-pub(super) fn tls_config(ca_pem: &str) -> Result<Arc<ClientConfig>, DirectoryError> {
+pub(crate) fn tls_config(ca_pem: &str) -> Result<Arc<ClientConfig>, DirectoryError> {
     let certificates = match ca_pem {
         "" => rustls_native_certs::load_native_certs().certs,
         _ => (CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten()).collect(),

@@ -9,7 +9,7 @@ use ldap3::{LdapError, LdapResult};
 const ANSWER_CHARS_MAX: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DirectoryError {
+pub(crate) enum DirectoryError {
     #[error(
         "write a server as ldaps://HOST[:PORT], or as ldap://HOST[:PORT] for StartTLS, with a host name or an IPv4 address"
     )]
@@ -80,7 +80,7 @@ pub(super) fn answer(result: &LdapResult) -> String {
     user_text::escape::line(&text.replace('\0', ""))
 }
 
-pub(super) async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, DirectoryError>>,
 ) -> Result<T, DirectoryError> {

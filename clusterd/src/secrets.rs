@@ -1,0 +1,32 @@
+//! Decrypts the stored secrets for the directory, the OIDC provider and the mail server.
+
+use cluster_model::replicated::state::Account;
+
+use crate::host::accounts;
+use crate::member::NodeHandle;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no reachable node has the key to the stored {field}, as after a restore on new hosts; enter that secret again in the sign-in settings"
+)]
+pub(crate) struct MissingKey {
+    field: String,
+}
+
+/// Decrypts a stored secret, and gets its key from another node if necessary. An absent secret is empty.
+pub(crate) async fn open(
+    node: &NodeHandle,
+    secret: Option<&Account>,
+) -> Result<String, MissingKey> {
+    let Some(secret) = secret else {
+        return Ok(String::new());
+    };
+    let keeper = &node.shared.keeper;
+    if keeper.account_key(secret).is_none() {
+        accounts::fetch_key(&node.state(), None, (keeper, node.dialer()), secret).await;
+    }
+    let bytes = keeper.open_account(secret).ok_or_else(|| MissingKey {
+        field: secret.user.clone(),
+    })?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
