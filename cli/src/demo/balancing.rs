@@ -5,8 +5,9 @@ use std::time::Instant;
 use proto::admin::{Settings, SettingsSetRequest, VmMigrateRequest};
 
 use super::guests::Check;
+use super::narration::narrate;
 use super::report::{Balancing, Ownership, Report};
-use super::{FIRST, POLL_INTERVAL, STEP_TIMEOUT, VMS, narrate};
+use super::{FIRST, POLL_INTERVAL, STEP_TIMEOUT, VMS};
 use crate::client::{CliError, Connection, change};
 use crate::commands::{migration, vm};
 use crate::output;

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use proto::admin::{GuestView, NodeListRequest, NodeState, VmListRequest, VmState, VmView};
 
 use super::liveness::Liveness;
-use super::{POLL_INTERVAL, STEP_TIMEOUT, detail, narrate};
+use super::narration::{detail, narrate};
+use super::{POLL_INTERVAL, STEP_TIMEOUT};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
 use crate::output;

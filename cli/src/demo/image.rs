@@ -6,10 +6,13 @@ use std::process::Command;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{DiskBoot, DiskSpec, Firmware, VmCreateRequest, VmSpec, VmState};
 
+use super::failover::kill;
 use super::guests::{self, Check};
 use super::liveness::Liveness;
+use super::migrations::{drain, migrate, other_node};
+use super::narration::{heading, narrate};
 use super::report::{Evidence, Failover, Ownership, Report, Restarted};
-use super::{FIRST, STEP_TIMEOUT, drain, heading, kill, migrate, narrate, other_node};
+use super::{FIRST, STEP_TIMEOUT};
 use crate::Context;
 use crate::client::{CliError, Connection, change};
 use crate::commands::vm;

@@ -10,8 +10,9 @@ use proto::monitor::{DescribeRequest, MonitorStatus, Phase};
 use tonic::transport::Channel;
 
 use super::guests;
+use super::narration::narrate;
 use super::report::{QuorumLoss, Report, Survivor};
-use super::{FIRST, POLL_INTERVAL, STEP_TIMEOUT, VMS, narrate};
+use super::{FIRST, POLL_INTERVAL, STEP_TIMEOUT, VMS};
 use crate::client::{CliError, Connection};
 use crate::commands::vm;
 use crate::local::LocalCluster;

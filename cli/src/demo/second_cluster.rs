@@ -5,8 +5,10 @@ use proto::admin::{
 };
 
 use super::guests::Check;
+use super::migrations::record_migration;
+use super::narration::{detail, narrate, narrate_migration};
 use super::report::Report;
-use super::{FIRST, STEP_TIMEOUT, detail, narrate, narrate_migration, record_migration};
+use super::{FIRST, STEP_TIMEOUT};
 use crate::client::{CliError, Connection, change};
 use crate::commands::{migration, vm};
 use crate::local::{LocalCluster, Plan};
