@@ -6,35 +6,31 @@
 //! *run permit* to the VM's monitor process. This module makes no such decision and cannot create a permit. Steps
 //! identify monitors by their *nonce*, a random ID.
 
+mod monitors;
+mod ownership;
+mod snapshots;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::node::agent::{Act, Ended};
-use cluster_model::node::flow::{
-    Answer, DiskPosition, Flow, FlowContext, Next, Remark, Step, WaitReason,
-};
-use cluster_model::replicated::level::POST_COPY;
-use cluster_model::{
-    ClusterState, Command, MigrationId, ReleaseReason, Snapshot, SnapshotId, Token, Vm, VmId,
-};
+use cluster_model::node::flow::{Answer, Flow, FlowContext, Next, Remark, Step, WaitReason};
+use cluster_model::{ClusterState, MigrationId, Vm, VmId};
 use host_util::failpoint;
 use tokio::task::JoinHandle;
 
 use super::readiness_timer::ReadinessTimer;
 use super::step_error::StepError;
-use super::{AgentContext, permit, view};
-use crate::host::broker::{BrokerError, Writer};
+use super::{AgentContext, view};
+use crate::host::broker::Writer;
 use crate::host::luns;
-use crate::host::monitor_config::{self, HostContext, Incoming};
-use crate::host::monitors::{self, Monitor};
+use crate::host::monitor_config::HostContext;
+use crate::host::monitors::Monitor;
 use crate::host::retries::Subject;
 use crate::host::san::San;
 use crate::host::watchdog::WatchedCall;
-
-/// The time for a monitor to report its migration statistics before it is stopped.
-const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The largest random gap between a foreign token on a disk and the next token.
 const TOKEN_GAP_MAX: u32 = 1 << 20;
@@ -220,21 +216,7 @@ impl Executor {
             Step::KeepSnapshots { nonce, snapshots } => {
                 self.keep_snapshots(nonce, &snapshots).await?;
             }
-            Step::TellWishes { nonce } => {
-                let monitor = context.host.monitors.get(nonce)?;
-                let mut wanted = monitor_config::wishes(
-                    &self.state,
-                    self.vm(monitor.vm())?,
-                    context.host.broker.relays(),
-                )?;
-                wanted.devices = self.configure_devices(&monitor).await?;
-                // The memory limit must rise before the guest can use more.
-                let limits = monitor_config::limits(self.vm(monitor.vm())?);
-                context.host.monitors.set_limits(&monitor, &limits);
-                let told = monitor.tell_wishes(&wanted).await;
-                context.host.monitors.refresh(nonce).await;
-                told?;
-            }
+            Step::TellWishes { nonce } => self.send_power_requests(nonce).await?,
             Step::MakeNewDisk { vm, token, device } => {
                 self.make_new_disk(vm, token, device).await?
             }
@@ -251,16 +233,7 @@ impl Executor {
                 context.log.raft.read_index().await?;
                 return Ok(Answer::Confirmed(context.log.state()));
             }
-            Step::Rekey { nonce, token } => {
-                let monitor = context.host.monitors.get(nonce)?;
-                let devices = self.devices(self.vm(monitor.vm())?)?;
-                let rekeyed = monitor.rekey_devices(token, Some(&devices)).await;
-                context.host.monitors.refresh(nonce).await;
-                rekeyed?;
-                return Ok(Answer::Monitor(
-                    self.view(&context.host.monitors.get(nonce)?),
-                ));
-            }
+            Step::Rekey { nonce, token } => return self.rekey(nonce, token).await,
             Step::Run(permit) => self.use_permit(act, permit).await?,
             Step::End { nonce, why } => self.end(nonce, &why).await?,
             Step::Stop {
@@ -301,38 +274,6 @@ impl Executor {
         self.state.vms.get(&vm).ok_or(StepError::NoVm { vm })
     }
 
-    /// Reverts the next part of a VM's disks. Uses the latest state, because the snapshots have changed since the flow
-    /// began.
-    async fn revert(
-        &self,
-        vm: VmId,
-        token: Token,
-        from: DiskPosition,
-        deadline_ns: u64,
-    ) -> Result<Answer, StepError> {
-        let state = self.context.log.state();
-        let record = state.vms.get(&vm).ok_or(StepError::NoVm { vm })?;
-        if from == DiskPosition::default() {
-            tracing::info!(%vm, %token, "reverting the disks to a snapshot");
-        }
-        let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
-        let broker = &self.context.host.broker;
-        let reverted = broker.revert_part(&state, record, writer, token, from);
-        let next = broker
-            .renewing(&self.context.lease, writer, reverted)
-            .await?;
-        Ok(next.map_or(Answer::Done, Answer::RevertFrom))
-    }
-
-    async fn merge(&self, vm: VmId, deadline_ns: u64) -> Result<Answer, StepError> {
-        let vm = self.vm(vm)?;
-        let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
-        let broker = &self.context.host.broker;
-        let merged = broker.merge(&self.state, vm, writer);
-        let merged = broker.renewing(&self.context.lease, writer, merged);
-        Ok(Answer::Remaining(merged.await?))
-    }
-
     /// Arms the watchdog for the broker's writes to a VM's files, if they are in a shared directory.
     pub(super) async fn begin_writing(
         &self,
@@ -352,17 +293,6 @@ impl Executor {
                 lease_id,
             },
         ))
-    }
-
-    async fn keep_snapshots(&self, nonce: u64, snapshots: &[SnapshotId]) -> Result<(), StepError> {
-        let monitors = &self.context.host.monitors;
-        let monitor = monitors.get(nonce)?;
-        let record = self.vm(monitor.vm())?;
-        let wanted = snapshots.iter().filter_map(|id| record.snapshot(*id));
-        let wanted: Vec<&Snapshot> = wanted.collect();
-        let kept = monitor.keep_snapshots(&self.state, record, &wanted).await;
-        monitors.refresh(nonce).await;
-        Ok(kept?)
     }
 
     /// Returns the VM's record with the disks that it will have after the incoming migration.
@@ -391,67 +321,6 @@ impl Executor {
         )
     }
 
-    /// Proposes a command as this node. Failpoints surround the cutover and the abort, which can race.
-    pub(super) async fn propose(
-        &self,
-        act: Option<&Act>,
-        command: Command,
-    ) -> Result<(), StepError> {
-        let context = &self.context;
-        match command {
-            Command::Cutover { migration, .. } | Command::SwitchDisks { migration, .. } => {
-                failpoint::reach("agent.before_cutover").await?;
-                let proposed_ns = context.host.clock.monotonic_ns();
-                context.log.propose_own(command).await?;
-                let applied_ns = context.host.clock.monotonic_ns();
-                context.measured.note(migration, |measured| {
-                    measured.handover.proposed_ns = proposed_ns;
-                    measured.handover.applied_ns = applied_ns;
-                });
-                failpoint::reach("agent.after_cutover").await?;
-            }
-            Command::AbortMigration { .. } => {
-                failpoint::reach("agent.before_abort").await?;
-                context.log.propose_own(command).await?;
-                metrics::counter!("clusterd_migration_failed_total", "phase" => "active")
-                    .increment(1);
-                failpoint::reach("agent.after_abort").await?;
-            }
-            command => {
-                context.log.propose_own(command).await?;
-            }
-        }
-        if let Some(Act::Release {
-            reason: ReleaseReason::MonitorEnded(_),
-            ..
-        }) = act
-        {
-            metrics::counter!("clusterd_monitor_ended_total").increment(1);
-        }
-        Ok(())
-    }
-
-    async fn claim(&self, act: Option<&Act>, vm: &Vm, token: Token) -> Result<(), StepError> {
-        let context = &self.context;
-        failpoint::reach("agent.before_claim").await?;
-        context.host.broker.filled_files.wait_for(&vm.disks).await;
-        let begun_ns = context.host.clock.monotonic_ns();
-        let claimed = context.host.broker.claim(&self.state, vm, token).await;
-        if let Err(error @ BrokerError::Burnt { .. }) = &claimed {
-            tracing::warn!(vm = %vm.id, %error, "the claim failed; this fencing token cannot be used again");
-        }
-        claimed?;
-        let claimed_ns = context.host.clock.monotonic_ns();
-        failpoint::reach("agent.after_claim").await?;
-        if let Some(Act::ClaimForCutover { migration, .. }) = act {
-            context.measured.note(*migration, |measured| {
-                measured.handover.claim_begun_ns = begun_ns;
-                measured.handover.claimed_ns = claimed_ns;
-            });
-        }
-        Ok(())
-    }
-
     /// Waits for the routes to this node's LUNs, or to those of one VM. A node that has just started lacks them.
     async fn await_luns(&self, vm: Option<VmId>) {
         let luns = luns::of_node(&self.state, self.context.me.node).map(|it| it.id);
@@ -466,112 +335,6 @@ impl Executor {
             address: self.context.me.config.storage_source(),
             relays: self.context.host.broker.relays(),
             qemu: &self.context.me.config.qemu,
-        }
-    }
-
-    fn spawn_monitor(
-        &mut self,
-        vm: VmId,
-        token: Token,
-        migration: Option<MigrationId>,
-    ) -> Result<(), StepError> {
-        let vm = &*self.received(vm, migration)?;
-        let incoming = match migration {
-            Some(migration) => Some(Incoming {
-                migration_id: migration,
-                source_migration_id: self.remote_end(migration).map(|it| it.key.migration),
-                ticket: self
-                    .ticket(migration)
-                    .ok_or(StepError::BadTicket)?
-                    .to_owned(),
-                listen: self.free_addresses()?,
-                post_copy: self.state.level >= POST_COPY && self.may_use_post_copy(vm, migration),
-                disks: copied_disks(vm).collect(),
-            }),
-            None => None,
-        };
-        let name = match migration {
-            Some(migration) => monitors::name_of_incoming(vm.id, migration),
-            None => monitors::name_of_start(vm.id, token),
-        };
-        let bridges = &self.context.me.config.bridges;
-        let mut file = monitor_config::write(
-            &self.state,
-            vm,
-            token,
-            self.host_context(),
-            bridges,
-            incoming,
-        )?;
-        let monitors = self.context.host.monitors.clone();
-        let connection = vm.pc().filter(|pc| !pc.san.is_empty()).map(|pc| {
-            let ports = vm.virtual_ports(migration.is_some());
-            self.san.clone().connect(pc.san.luns.clone(), ports)
-        });
-        // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
-        // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
-        self.building = Some(host_util::spawn(async move {
-            // A destination is ready only once its monitor exists, so no memory is sent unless it has every LUN.
-            if let Some(connection) = connection {
-                file.set_lun_devices(connection.await?);
-            }
-            Ok(monitors.spawn(&name, file, migration.is_some()).await?)
-        }));
-        Ok(())
-    }
-
-    /// Delivers a run permit. On return, the monitor table shows the result.
-    async fn use_permit(
-        &self,
-        act: Option<&Act>,
-        permit: cluster_model::node::permit::RunPermit,
-    ) -> Result<(), StepError> {
-        let (context, vm) = (&self.context, permit.vm());
-        let permit_ns = context.host.clock.monotonic_ns();
-        failpoint::reach("agent.before_permit").await?;
-        let monitor = context.host.monitors.get(permit.nonce())?;
-        let record = self.state.vms.get(&vm);
-        if record.is_some_and(|vm| self.state.shared_directories(vm).next().is_some()) {
-            context.host.watchdog.armed().await?;
-        }
-        let ran = permit::send(permit, context.lease.session(), &monitor).await;
-        context.host.monitors.refresh(monitor.nonce()).await;
-        ran?;
-        failpoint::reach("agent.after_permit").await?;
-        match act {
-            Some(Act::RunAfterCutover { migration, .. }) => {
-                context.measured.note(*migration, |measured| {
-                    measured.handover.permit_ns = permit_ns
-                });
-            }
-            Some(Act::Thaw { .. }) => {
-                tracing::info!(%vm, "thawed: the lease was renewed and the fencing token is unchanged");
-                metrics::counter!("clusterd_lease_thaws_total").increment(1);
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    async fn end(&self, nonce: u64, why: &str) -> Result<(), StepError> {
-        let Ok(monitor) = self.context.host.monitors.get(nonce) else {
-            return Ok(());
-        };
-        tracing::info!(vm = %monitor.vm(), pid = monitor.pid, why, "stopping a monitor");
-        self.keep_measurements(&monitor).await;
-        Ok(self.context.host.monitors.end(nonce, why).await?)
-    }
-
-    /// Saves a source monitor's statistics before it exits, for the migration's summary.
-    async fn keep_measurements(&self, monitor: &Monitor) {
-        let described = tokio::time::timeout(FINAL_STATUS_TIMEOUT, monitor.describe()).await;
-        let status = described.ok().and_then(Result::ok);
-        let progress = status.as_ref().unwrap_or(&monitor.status).migration.clone();
-        if let Some(progress) = progress {
-            let migration = MigrationId(progress.migration_id);
-            self.context
-                .measured
-                .note(migration, |measured| measured.source = Some(progress));
         }
     }
 }

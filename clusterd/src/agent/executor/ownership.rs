@@ -1,0 +1,111 @@
+//! Performs the steps that transfer and use ownership: proposals, claims and run permits.
+
+use cluster_model::node::agent::Act;
+use cluster_model::{Command, ReleaseReason, Token, Vm};
+use host_util::failpoint;
+
+use super::Executor;
+use crate::agent::permit;
+use crate::agent::step_error::StepError;
+use crate::host::broker::BrokerError;
+
+impl Executor {
+    /// Proposes a command as this node. Failpoints surround the cutover and the abort, which can race.
+    pub(in crate::agent) async fn propose(
+        &self,
+        act: Option<&Act>,
+        command: Command,
+    ) -> Result<(), StepError> {
+        let context = &self.context;
+        match command {
+            Command::Cutover { migration, .. } | Command::SwitchDisks { migration, .. } => {
+                failpoint::reach("agent.before_cutover").await?;
+                let proposed_ns = context.host.clock.monotonic_ns();
+                context.log.propose_own(command).await?;
+                let applied_ns = context.host.clock.monotonic_ns();
+                context.measured.note(migration, |measured| {
+                    measured.handover.proposed_ns = proposed_ns;
+                    measured.handover.applied_ns = applied_ns;
+                });
+                failpoint::reach("agent.after_cutover").await?;
+            }
+            Command::AbortMigration { .. } => {
+                failpoint::reach("agent.before_abort").await?;
+                context.log.propose_own(command).await?;
+                metrics::counter!("clusterd_migration_failed_total", "phase" => "active")
+                    .increment(1);
+                failpoint::reach("agent.after_abort").await?;
+            }
+            command => {
+                context.log.propose_own(command).await?;
+            }
+        }
+        if let Some(Act::Release {
+            reason: ReleaseReason::MonitorEnded(_),
+            ..
+        }) = act
+        {
+            metrics::counter!("clusterd_monitor_ended_total").increment(1);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn claim(
+        &self,
+        act: Option<&Act>,
+        vm: &Vm,
+        token: Token,
+    ) -> Result<(), StepError> {
+        let context = &self.context;
+        failpoint::reach("agent.before_claim").await?;
+        context.host.broker.filled_files.wait_for(&vm.disks).await;
+        let begun_ns = context.host.clock.monotonic_ns();
+        let claimed = context.host.broker.claim(&self.state, vm, token).await;
+        if let Err(error @ BrokerError::Burnt { .. }) = &claimed {
+            tracing::warn!(vm = %vm.id, %error, "the claim failed; this fencing token cannot be used again");
+        }
+        claimed?;
+        let claimed_ns = context.host.clock.monotonic_ns();
+        failpoint::reach("agent.after_claim").await?;
+        if let Some(Act::ClaimForCutover { migration, .. }) = act {
+            context.measured.note(*migration, |measured| {
+                measured.handover.claim_begun_ns = begun_ns;
+                measured.handover.claimed_ns = claimed_ns;
+            });
+        }
+        Ok(())
+    }
+
+    /// Delivers a run permit. On return, the monitor table shows the result.
+    pub(super) async fn use_permit(
+        &self,
+        act: Option<&Act>,
+        permit: cluster_model::node::permit::RunPermit,
+    ) -> Result<(), StepError> {
+        let (context, vm) = (&self.context, permit.vm());
+        let permit_ns = context.host.clock.monotonic_ns();
+        failpoint::reach("agent.before_permit").await?;
+        let monitor = context.host.monitors.get(permit.nonce())?;
+        let record = self.state.vms.get(&vm);
+        if record.is_some_and(|vm| self.state.shared_directories(vm).next().is_some()) {
+            context.host.watchdog.armed().await?;
+        }
+        let ran = permit::send(permit, context.lease.session(), &monitor).await;
+        context.host.monitors.refresh(monitor.nonce()).await;
+        ran?;
+        failpoint::reach("agent.after_permit").await?;
+        match act {
+            Some(Act::RunAfterCutover { migration, .. }) => {
+                context.measured.note(*migration, |measured| {
+                    measured.handover.permit_ns = permit_ns
+                });
+            }
+            Some(Act::Thaw { .. }) => {
+                tracing::info!(%vm, "thawed: the lease was renewed and the fencing token is unchanged");
+                metrics::counter!("clusterd_lease_thaws_total").increment(1);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

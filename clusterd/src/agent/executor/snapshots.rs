@@ -1,0 +1,56 @@
+//! Performs the steps that take, revert and merge snapshots.
+
+use cluster_model::node::flow::{Answer, DiskPosition};
+use cluster_model::{Snapshot, SnapshotId, Token, VmId};
+
+use super::Executor;
+use crate::agent::step_error::StepError;
+
+impl Executor {
+    pub(super) async fn keep_snapshots(
+        &self,
+        nonce: u64,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), StepError> {
+        let monitors = &self.context.host.monitors;
+        let monitor = monitors.get(nonce)?;
+        let record = self.vm(monitor.vm())?;
+        let wanted = snapshots.iter().filter_map(|id| record.snapshot(*id));
+        let wanted: Vec<&Snapshot> = wanted.collect();
+        let kept = monitor.keep_snapshots(&self.state, record, &wanted).await;
+        monitors.refresh(nonce).await;
+        Ok(kept?)
+    }
+
+    /// Reverts the next part of a VM's disks. Uses the latest state, because the snapshots have changed since the flow
+    /// began.
+    pub(super) async fn revert(
+        &self,
+        vm: VmId,
+        token: Token,
+        from: DiskPosition,
+        deadline_ns: u64,
+    ) -> Result<Answer, StepError> {
+        let state = self.context.log.state();
+        let record = state.vms.get(&vm).ok_or(StepError::NoVm { vm })?;
+        if from == DiskPosition::default() {
+            tracing::info!(%vm, %token, "reverting the disks to a snapshot");
+        }
+        let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
+        let broker = &self.context.host.broker;
+        let reverted = broker.revert_part(&state, record, writer, token, from);
+        let next = broker
+            .renewing(&self.context.lease, writer, reverted)
+            .await?;
+        Ok(next.map_or(Answer::Done, Answer::RevertFrom))
+    }
+
+    pub(super) async fn merge(&self, vm: VmId, deadline_ns: u64) -> Result<Answer, StepError> {
+        let vm = self.vm(vm)?;
+        let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
+        let broker = &self.context.host.broker;
+        let merged = broker.merge(&self.state, vm, writer);
+        let merged = broker.renewing(&self.context.lease, writer, merged);
+        Ok(Answer::Remaining(merged.await?))
+    }
+}
