@@ -115,12 +115,12 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
             .map(|(node, other)| format!("{node} ({})", other.model))
             .collect()
     };
-    let told = format!("{} ({})", own.model, own.vendor);
+    let detail = format!("{} ({})", own.model, own.vendor);
     let vendors = names(&|other| other.vendor != own.vendor);
     if !vendors.is_empty() {
         return Finding::failed(
             name,
-            format!("{told}; different vendor: {}", vendors.join(", ")),
+            format!("{detail}; different vendor: {}", vendors.join(", ")),
             "create a separate cluster for each CPU vendor: VMs cannot live-migrate between vendors",
         );
     }
@@ -128,7 +128,7 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
     if !models.is_empty() {
         return Finding::warning(
             name,
-            format!("{told}; different model: {}", models.join(", ")),
+            format!("{detail}; different model: {}", models.join(", ")),
             "running VMs may need a restart before they can migrate to an older model; VMs started from now on use only the features that all nodes have",
         );
     }
@@ -136,7 +136,7 @@ fn cpu(own: &Cpu, others: &[(String, Cpu)]) -> Finding {
         0 => "no other node to compare with".to_owned(),
         count => format!("the same as on {count} other node(s)"),
     };
-    Finding::ok(name, format!("{told}, {as_all}"))
+    Finding::ok(name, format!("{detail}, {as_all}"))
 }
 
 /// Checks that the memory offered to VMs leaves enough for the host.
@@ -148,28 +148,28 @@ fn memory(total_mib: Option<u64>, offered_mib: u64, committed_mib: Option<u64>) 
     };
     let taken =
         committed_mib.map_or_else(String::new, |mib| format!(", {mib} MiB assigned to VMs"));
-    let told = format!("{offered_mib} MiB of {total_mib} MiB are offered{taken}");
+    let detail = format!("{offered_mib} MiB of {total_mib} MiB are offered{taken}");
     let fits = cluster_model::scheduling::memory::default_offer_mib(total_mib);
     if offered_mib > total_mib {
         Finding::failed(
             name,
-            format!("{told}: more than the host has"),
+            format!("{detail}: more than the host has"),
             advice(fits),
         )
     } else if offered_mib > fits {
         Finding::warning(
             name,
-            format!("{told}: little is left for the host itself"),
+            format!("{detail}: little is left for the host itself"),
             advice(fits),
         )
     } else if committed_mib.is_some_and(|committed| committed > offered_mib) {
         Finding::warning(
             name,
-            format!("{told}: VMs use more than is offered"),
+            format!("{detail}: VMs use more than is offered"),
             "migrate VMs to other nodes, or raise memory-mib in clusterd.toml",
         )
     } else {
-        Finding::ok(name, told)
+        Finding::ok(name, detail)
     }
 }
 
@@ -186,7 +186,7 @@ fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
             );
         }
     };
-    let told = format!(
+    let detail = format!(
         "{} on {}, {} MiB free",
         path.display(),
         room.file_system,
@@ -195,29 +195,29 @@ fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
     if room.in_memory {
         Finding::failed(
             name,
-            format!("{told}: a host restart would erase the Raft log and this node's votes"),
+            format!("{detail}: a host restart would erase the Raft log and this node's votes"),
             "set data-dir in clusterd.toml to a directory on a disk",
         )
     } else if room.free_bytes < ROOM_MIN_BYTES {
         Finding::failed(
             name,
-            told,
+            detail,
             "free some space: a node stops when it cannot write its Raft log",
         )
     } else if room.remote {
         Finding::warning(
             name,
-            format!("{told}: this node stalls whenever that file server does"),
+            format!("{detail}: this node stalls whenever that file server does"),
             "set data-dir in clusterd.toml to a directory on a local disk",
         )
     } else if room.free_bytes < ROOM_WARN_BYTES {
         Finding::warning(
             name,
-            told,
+            detail,
             "free some space: the Raft log and VM logs need 1 GiB",
         )
     } else {
-        Finding::ok(name, told)
+        Finding::ok(name, detail)
     }
 }
 
@@ -271,7 +271,7 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
             );
         }
     };
-    let told = format!("{} on {}", link.mtu, link.name);
+    let detail = format!("{} on {}", link.mtu, link.name);
     let differing: Vec<String> = others
         .iter()
         .filter(|(_, mtu)| *mtu != 0 && *mtu != link.mtu)
@@ -284,12 +284,12 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
         )
     };
     if link.mtu < MTU_MIN {
-        Finding::failed(name, format!("{told}, below {MTU_MIN}"), set(MTU_USUAL))
+        Finding::failed(name, format!("{detail}, below {MTU_MIN}"), set(MTU_USUAL))
     } else if !differing.is_empty() {
         Finding::warning(
             name,
             format!(
-                "{told}, but {}: large packets may be dropped silently",
+                "{detail}, but {}: large packets may be dropped silently",
                 differing.join(", ")
             ),
             "use the same MTU on every node, and at least that MTU on the switches between them",
@@ -297,11 +297,11 @@ fn mtu(link: &Result<Link, String>, others: &[(String, u32)]) -> Finding {
     } else if link.mtu < MTU_USUAL {
         Finding::warning(
             name,
-            format!("{told}, below Ethernet's {MTU_USUAL}"),
+            format!("{detail}, below Ethernet's {MTU_USUAL}"),
             set(MTU_USUAL),
         )
     } else {
-        Finding::ok(name, told)
+        Finding::ok(name, detail)
     }
 }
 
@@ -313,7 +313,7 @@ fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
         return Finding::ok(name, format!("{whose} to compare with"));
     };
     let apart = ahead_ms.unsigned_abs();
-    let told = match ahead_ms {
+    let detail = match ahead_ms {
         0 => format!("the same as {whose}"),
         1.. => format!("{apart} ms behind {whose}"),
         _ => format!("{apart} ms ahead of {whose}"),
@@ -321,13 +321,13 @@ fn clock(ahead_ms: Option<i64>, whose: &str) -> Finding {
     if apart > CLOCK_MAX_MS {
         Finding::failed(
             name,
-            format!("{told}: certificates will be rejected as expired or not yet valid"),
+            format!("{detail}: certificates will be rejected as expired or not yet valid"),
             advice,
         )
     } else if apart > CLOCK_WARN_MS {
-        Finding::warning(name, told, advice)
+        Finding::warning(name, detail, advice)
     } else {
-        Finding::ok(name, told)
+        Finding::ok(name, detail)
     }
 }
 
@@ -342,15 +342,15 @@ fn certificates(ends_at_ms: u64, root_ends_at_ms: u64, now_ms: u64) -> Finding {
             "check this node's clock and its connection to a voter; if all certificates have expired, run on one voter: clusterd recover-trust",
         );
     }
-    let told = format!(
+    let detail = format!(
         "the node certificate is valid for {} days and renews automatically; the root CA is valid for {} days",
         days(ends_at_ms),
         days(root_ends_at_ms)
     );
     if root_ends_at_ms <= now_ms.saturating_add(ENDS_SOON_MS) {
-        Finding::warning(name, told, "clusterctl cluster ca rotate --root")
+        Finding::warning(name, detail, "clusterctl cluster ca rotate --root")
     } else {
-        Finding::ok(name, told)
+        Finding::ok(name, detail)
     }
 }
 

@@ -31,9 +31,11 @@ pub(crate) async fn run(node: NodeHandle) {
             faults.set(OptionalPart::FenceAgent, cause);
         }
         faults.set(OptionalPart::Tracing, telemetry::fault().map(String::from));
-        let own = shared.keeper.papers().map(|papers| Validity {
-            starts_at_ms: (papers.ends_at_ms).saturating_sub(NODE_LIFE.as_secs() * 1_000),
-            ends_at_ms: papers.ends_at_ms,
+        let own = shared.cert_store.papers().map(|certificates| Validity {
+            starts_at_ms: certificates
+                .ends_at_ms
+                .saturating_sub(NODE_LIFE.as_secs() * 1_000),
+            ends_at_ms: certificates.ends_at_ms,
         });
         let remedy = "its renewal fails, so check the node's clock, its log and its connection to the voters";
         faults.watch("the node certificate", own, remedy);

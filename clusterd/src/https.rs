@@ -149,7 +149,7 @@ impl web::Backend for Gateway {
     fn roots_pem(&self) -> String {
         self.store
             .papers()
-            .map(|papers| papers.roots.concat())
+            .map(|it| it.roots.concat())
             .unwrap_or_default()
     }
 

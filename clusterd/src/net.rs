@@ -76,7 +76,7 @@ pub struct Dialer {
 #[derive(Debug)]
 struct DialerInner {
     local: IpAddr,
-    keeper: CertificateStore,
+    cert_store: CertificateStore,
     shared: Mutex<HashMap<String, Channel>>,
     /// Channels to paired clusters, by cluster ID and address.
     remote: Mutex<HashMap<(String, String), Channel>>,
@@ -87,13 +87,13 @@ struct DialerInner {
 }
 
 impl Dialer {
-    /// Creates a dialer that presents the certificate in `keeper`. Connections come from the listen address `local`, so
-    /// that peers and packet filters know the node by one address on each network.
-    pub fn new(local: IpAddr, keeper: CertificateStore) -> Dialer {
+    /// Creates a dialer that presents the certificate in `cert_store`. Connections come from the listen address `local`,
+    /// so that peers and packet filters know the node by one address on each network.
+    pub fn new(local: IpAddr, cert_store: CertificateStore) -> Dialer {
         Dialer {
             inner: Arc::new(DialerInner {
                 local,
-                keeper,
+                cert_store,
                 shared: Mutex::default(),
                 remote: Mutex::default(),
                 remote_leaders: Mutex::default(),
@@ -105,7 +105,7 @@ impl Dialer {
 
     /// Returns the address that a node has announced recently, or else the one in this replica.
     pub fn address_of(&self, node: NodeId) -> Option<String> {
-        self.inner.keeper.address_of(node)
+        self.inner.cert_store.address_of(node)
     }
 
     /// Returns the shared channel to `host:port`, for short requests. It connects on first use and after failures;
@@ -129,12 +129,12 @@ impl Dialer {
 
     /// With `follows_moves`, the connection also ends when a better link returns, and not only when its own fails.
     fn over_best_link(&self, address: &str, follows_moves: bool) -> Result<Channel, AddressError> {
-        let (paths, local, told) = (
+        let (paths, local, peer) = (
             self.inner.paths.clone(),
             self.inner.local,
             address.to_owned(),
         );
-        let routes = Arc::new(move || paths.routes(&told, local, follows_moves));
+        let routes = Arc::new(move || paths.routes(&peer, local, follows_moves));
         self.to_node(address, routes)
     }
 
@@ -149,9 +149,9 @@ impl Dialer {
     }
 
     fn to_node(&self, address: &str, routes: RouteSource) -> Result<Channel, AddressError> {
-        let (keeper, told) = (self.inner.keeper.clone(), address.to_owned());
+        let (cert_store, peer) = (self.inner.cert_store.clone(), address.to_owned());
         // Evaluated for each connection, because certificates and node addresses change.
-        let introduction = Arc::new(move || keeper.introduction(&told));
+        let introduction = Arc::new(move || cert_store.introduction(&peer));
         channel_over(address, routes, self.inner.links.clone(), introduction)
     }
 
@@ -173,8 +173,8 @@ impl Dialer {
 
     /// Opens a separate connection to whichever node of this cluster answers at `host:port`.
     pub(crate) fn any_member(&self, address: &str) -> Result<Channel, AddressError> {
-        let keeper = self.inner.keeper.clone();
-        let introduction = Arc::new(move || keeper.introduction_to(Vec::new()));
+        let cert_store = self.inner.cert_store.clone();
+        let introduction = Arc::new(move || cert_store.introduction_to(Vec::new()));
         self.connecting(address, introduction)
     }
 
@@ -198,8 +198,8 @@ impl Dialer {
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
-        let (keeper, cluster) = (self.inner.keeper.clone(), cluster.to_owned());
-        let introduction = Arc::new(move || keeper.remote_introduction(&cluster));
+        let (cert_store, cluster) = (self.inner.cert_store.clone(), cluster.to_owned());
+        let introduction = Arc::new(move || cert_store.remote_introduction(&cluster));
         let channel = self.connecting(address, introduction)?;
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
@@ -535,10 +535,10 @@ mod tests {
     #[tokio::test]
     async fn an_address_without_a_port_is_refused() {
         let authority = crate::certificates::ephemeral::Authority::new().unwrap();
-        let keeper = authority
+        let cert_store = authority
             .keeper(cluster_model::NodeId(1), cluster_model::NodeRole::Voter)
             .unwrap();
-        let dialer = Dialer::new(IpAddr::from([127, 0, 0, 1]), keeper);
+        let dialer = Dialer::new(IpAddr::from([127, 0, 0, 1]), cert_store);
         for bad in ["", "127.0.0.1", "host name:7", "a/b"] {
             assert!(dialer.channel(bad).is_err(), "{bad}");
         }

@@ -21,11 +21,11 @@ pub(crate) async fn open(
     let Some(secret) = secret else {
         return Ok(String::new());
     };
-    let keeper = &node.shared.keeper;
-    if keeper.account_key(secret).is_none() {
-        accounts::fetch_key(&node.state(), None, (keeper, node.dialer()), secret).await;
+    let cert_store = &node.shared.cert_store;
+    if cert_store.account_key(secret).is_none() {
+        accounts::fetch_key(&node.state(), None, (cert_store, node.dialer()), secret).await;
     }
-    let bytes = keeper.open_account(secret).ok_or_else(|| MissingKey {
+    let bytes = cert_store.open_account(secret).ok_or_else(|| MissingKey {
         field: secret.user.clone(),
     })?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

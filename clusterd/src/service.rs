@@ -25,7 +25,7 @@ fn notify(states: &[NotifyState<'_>]) {
 pub async fn keep_told(node: NodeHandle) {
     let began = Instant::now();
     let mut ready = false;
-    let mut told = String::new();
+    let mut reported = String::new();
     // Notify at half of systemd's watchdog timeout.
     let watchdog = sd_notify::watchdog_enabled().map(|within| within / 2);
     let pause = watchdog.map_or(POLL_INTERVAL, |within| within.min(POLL_INTERVAL));
@@ -40,9 +40,9 @@ pub async fn keep_told(node: NodeHandle) {
             notify(&[NotifyState::ExtendTimeoutUsec(30_000_000)]);
         }
         let now = status_text(member.as_deref());
-        if now != told {
+        if now != reported {
             notify(&[NotifyState::Status(&now)]);
-            told = now;
+            reported = now;
         }
         if watchdog.is_some() {
             notify(&[NotifyState::Watchdog]);

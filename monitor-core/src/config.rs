@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use cluster_model::ids::{MigrationId, Token, VmId};
-use cluster_model::replicated::state::{OnEnd, Wishes};
+use cluster_model::replicated::state::{OnEnd, PowerRequests};
 use migration_core::Ticket;
 
 /// The hypervisor-independent part of a monitor's configuration.
@@ -16,7 +16,7 @@ pub struct MonitorConfig {
     /// The action to take when the guest resets itself.
     pub on_reboot: OnEnd,
     /// The power actions in effect at startup.
-    pub wishes: Wishes,
+    pub wishes: PowerRequests,
     /// Set on a migration's destination.
     pub incoming: Option<Incoming>,
 }

@@ -195,16 +195,16 @@ impl monitor_server::Monitor for Control {
     ) -> Result<Response<wire::TakeWaysReply>, Status> {
         let wire::TakeWaysRequest { nonce, ways } = request.into_inner();
         let bad = |error: &dyn std::fmt::Display| Status::invalid_argument(error.to_string());
-        let ways = ways.iter().map(|way| {
-            let volume = way
+        let routes = ways.iter().map(|route| {
+            let volume = route
                 .volume
                 .parse()
                 .map_err(|error: VolumeUrlError| bad(&error))?;
-            let relay = Relay::parse(&way.relay, &way.certificate, &way.ticket);
+            let relay = Relay::parse(&route.relay, &route.certificate, &route.ticket);
             Ok((volume, relay.map_err(|error| bad(&error))?))
         });
         self.monitor
-            .take_ways(nonce, &ways.collect::<Result<_, Status>>()?)?;
+            .take_ways(nonce, &routes.collect::<Result<_, Status>>()?)?;
         Ok(Response::new(wire::TakeWaysReply {}))
     }
 

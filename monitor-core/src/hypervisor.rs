@@ -64,14 +64,14 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Opens a snapshot file on the disk's volume, under a claimed token. `ways` gives the storage routes if they have
+    /// Opens a snapshot file on the disk's volume, under a claimed token. `routes` gives the storage routes if they have
     /// changed since startup.
     async fn open_snapshot(
         &self,
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&StorageRoutes>,
+        routes: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError>;
 
     /// Notifies the guest that a disk has grown.
@@ -80,7 +80,7 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Updates the storage routes for files other than the disks.
-    fn take_ways(&self, _ways: &StorageRoutes) {}
+    fn take_ways(&self, _routes: &StorageRoutes) {}
 
     /// Applies the requested state of the CD drives and the balloon, if the VM has any.
     async fn attend(&self, _wanted: &MachineWishes) -> Result<(), HostError> {

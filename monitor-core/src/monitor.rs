@@ -103,7 +103,7 @@ struct State {
     /// The log entry of the last device that could not be added, and why.
     refused_device: Option<(LogIndex, String)>,
     /// The storage routes, once `clusterd` has sent any.
-    ways: Option<StorageRoutes>,
+    routes: Option<StorageRoutes>,
     /// The log index behind the latest snapshot or device request. Older requests are rejected.
     disk_config_entry: u64,
     /// The snapshot whose memory is being saved. `saved` is the last one that succeeded.
@@ -173,7 +173,7 @@ impl Monitor {
             disk_receiver: None,
             disk_copies: Vec::new(),
             refused_device: None,
-            ways: None,
+            routes: None,
             disk_config_entry: 0,
             saving: None,
             saved: None,
@@ -287,14 +287,14 @@ impl Monitor {
     }
 
     /// Updates the routes to the storage servers. Fails if the nonce is another monitor's.
-    pub fn take_ways(&self, nonce: u64, ways: &StorageRoutes) -> Result<(), CallRejected> {
+    pub fn take_ways(&self, nonce: u64, routes: &StorageRoutes) -> Result<(), CallRejected> {
         if nonce != self.nonce {
             return Err(CallRejected::OtherMonitor);
         }
-        self.lock().ways = Some(ways.clone());
-        self.machine.take_ways(ways);
+        self.lock().routes = Some(routes.clone());
+        self.machine.take_ways(routes);
         for disk in self.machine.current_disks() {
-            disk.take_ways(ways);
+            disk.take_ways(routes);
         }
         Ok(())
     }

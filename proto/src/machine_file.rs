@@ -14,8 +14,8 @@ use std::path::PathBuf;
 
 use cluster_model::ids::{LogIndex, MigrationId, NodeId, SnapshotId, Token, VmId};
 use cluster_model::replicated::state::{
-    Additions, Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, SnapshotKind, VmUuid,
-    Wishes,
+    Additions, Boot, Bus, CpuExtras, Device, NicModel, OnEnd, OnIsolation, PowerRequests,
+    SnapshotKind, VmUuid,
 };
 use cluster_model::replicated::state::{DiskLimits, VlanSet};
 use cluster_model::scheduling::cpu::CpuFeatures;
@@ -125,7 +125,7 @@ pub struct MachineFile {
 /// A VM's power actions and runtime settings, delivered in its machine file and then by `TellWishes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineWishes {
-    pub wishes: Wishes,
+    pub wishes: PowerRequests,
     /// The images in the CD drives.
     pub cdroms: Vec<MachineImage>,
     /// The longest tolerated silence of the guest agent; `None`: unlimited.
@@ -525,8 +525,8 @@ mod tests {
             let refused = read(&json!({"version": found, "machine": "of another kind"}));
             let error = refused.unwrap_err();
             assert!(matches!(error, ReadMachineFileError::Version { found: it } if it == found));
-            let told = format!("version {found}");
-            assert!(error.to_string().contains(&told), "{error}");
+            let expected = format!("version {found}");
+            assert!(error.to_string().contains(&expected), "{error}");
         }
     }
 

@@ -110,9 +110,12 @@ impl Hypervisor for KvmDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&StorageRoutes>,
+        routes: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        self.platform.snapshots.open(disk, path, token, ways).await
+        self.platform
+            .snapshots
+            .open(disk, path, token, routes)
+            .await
     }
 
     async fn disk_has_grown(&self, disk: usize) -> Result<(), HostError> {

@@ -241,10 +241,10 @@ mod tests {
             holds(SECCOMP, "a filter for each kind of thread"),
         ];
         assert_eq!(with_threads(&measures, None), measures);
-        let told = with_threads(&measures, Some("a Vcpu thread has no filter"));
-        assert_eq!(told[0], measures[0]);
-        assert!(!told[1].applied);
-        assert_eq!(told[1].detail, "a Vcpu thread has no filter");
+        let reported = with_threads(&measures, Some("a Vcpu thread has no filter"));
+        assert_eq!(reported[0], measures[0]);
+        assert!(!reported[1].applied);
+        assert_eq!(reported[1].detail, "a Vcpu thread has no filter");
     }
 
     #[test]

@@ -102,15 +102,15 @@ impl VolumeFiles {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&StorageRoutes>,
+        routes: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
         let known = self.disks().get(disk).cloned().ok_or("no such disk")?;
         let mut open = known.spec.snapshot(path.parse()?, token);
         open.arrives = false;
-        if let Some(ways) = ways {
+        if let Some(routes) = routes {
             // A brokered volume has no direct route, so a list without it is outdated.
             let known = open.relay.take().filter(|_| open.volume.is_brokered());
-            open.relay = ways.get(&open.volume).cloned().or(known);
+            open.relay = routes.get(&open.volume).cloned().or(known);
         }
         self.open_as(known.thread.as_ref(), &open).await
     }

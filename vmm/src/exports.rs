@@ -143,9 +143,9 @@ impl Hypervisor for ExportDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&StorageRoutes>,
+        routes: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        self.snapshots.open(disk, path, token, ways).await
+        self.snapshots.open(disk, path, token, routes).await
     }
 
     fn console(&self) -> &Arc<Console> {

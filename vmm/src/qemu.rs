@@ -183,17 +183,17 @@ impl Hypervisor for QemuDriver {
         disk: usize,
         path: &str,
         token: Token,
-        ways: Option<&StorageRoutes>,
+        routes: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        self.files.open(disk, path, token, ways).await
+        self.files.open(disk, path, token, routes).await
     }
 
     async fn disk_has_grown(&self, disk: usize) -> Result<(), HostError> {
         self.disks.has_grown(&self.guest, disk).await
     }
 
-    fn take_ways(&self, ways: &StorageRoutes) {
-        self.cdroms.take_ways(ways);
+    fn take_ways(&self, routes: &StorageRoutes) {
+        self.cdroms.take_ways(routes);
     }
 
     async fn attend(&self, wanted: &MachineWishes) -> Result<(), HostError> {

@@ -292,9 +292,9 @@ impl AlertEvaluator<'_> {
                     // Short-lived tokens are replaced routinely, so warn only in the last third of the lifetime.
                     let life_ms = token.expires_at_ms.saturating_sub(token.made_at_ms);
                     let ahead_ms = AHEAD_MS.min(life_ms / 3);
-                    let told_from = token.expires_at_ms.saturating_sub(ahead_ms);
+                    let warn_from_ms = token.expires_at_ms.saturating_sub(ahead_ms);
                     life_ms > SHORT_TOKEN_MS
-                        && (told_from..token.expires_at_ms).contains(&self.now_ms)
+                        && (warn_from_ms..token.expires_at_ms).contains(&self.now_ms)
                 }))
             }
             // The scheduler raises and clears these.

@@ -305,13 +305,13 @@ impl CpuFeatures {
         if self.is_unknown() || host.is_unknown() {
             return Vec::new();
         }
-        let of_word = |((word, told), (_, there)): ((&'static Word, u32), (_, u32))| {
-            let missing = told & !there & !word.idle;
+        let of_word = |((word, required), (_, there)): ((&'static Word, u32), (_, u32))| {
+            let missing = required & !there & !word.idle;
             let bits = (0..u32::BITS).filter(move |bit| missing & 1 << bit != 0);
             bits.map(|bit| word.name(bit))
         };
         let capabilities = self.0.get(WORDS.len()).zip(host.0.get(WORDS.len()));
-        let capabilities = capabilities.map_or(0, |(told, there)| told & !there);
+        let capabilities = capabilities.map_or(0, |(required, there)| required & !there);
         let capabilities =
             (capabilities != 0).then(|| format!("ARCH_CAPABILITIES bits {capabilities:#x}"));
         self.words()

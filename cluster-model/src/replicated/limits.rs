@@ -344,8 +344,8 @@ fn check_pc(pc: &QemuConfig, disks: usize) -> Result<(), OutOfLimits> {
             return out(field, text!(InvalidQemuName));
         }
     }
-    let told = pc.cloud_init.iter();
-    let bytes = told.map(|told| told.user_data.len() + told.network_config.len());
+    let cloud_init = pc.cloud_init.iter();
+    let bytes = cloud_init.map(|it| it.user_data.len() + it.network_config.len());
     if bytes.sum::<usize>() > CLOUD_INIT_BYTES_MAX {
         let problem = text!(
             CloudInitTooLarge,

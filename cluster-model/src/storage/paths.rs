@@ -102,11 +102,11 @@ fn cut<'s>(
     state: &'s ClusterState,
     observed: &'s Observed,
 ) -> impl Iterator<Item = (NodeId, VolumeId)> + 's {
-    let ways = observed.nodes.iter().flat_map(|(node, load)| {
+    let paths = observed.nodes.iter().flat_map(|(node, load)| {
         let down = load.volumes_down.iter();
         down.map(|volume| (*node, *volume))
     });
-    ways.filter(|(node, id)| {
+    paths.filter(|(node, id)| {
         state.volumes.get(id).is_some_and(|volume| {
             observed.nodes.iter().any(|(other, load)| {
                 other != node && volume.reaches(*other) && load.reaches(*id) == Some(true)

@@ -109,11 +109,11 @@ impl NodeBackend {
         if let Some(member) = self.node.member() {
             let report = Reporter::default().report(member.seen());
             let mut own = soft_node(&report, heartbeat_ms);
-            if let Some(told) = soft.nodes.get(&member.me.node) {
-                own.cannot_renew = told.cannot_renew && report.lease_left_ms == 0;
+            if let Some(reported) = soft.nodes.get(&member.me.node) {
+                own.cannot_renew = reported.cannot_renew && report.lease_left_ms == 0;
                 own.suspect = own.cannot_renew;
-                own.cpu_load = told.cpu_load;
-                own.vm_cpu_milli = told.vm_cpu_milli.clone();
+                own.cpu_load = reported.cpu_load;
+                own.vm_cpu_milli = reported.vm_cpu_milli.clone();
             }
             soft.nodes.insert(member.me.node, own);
         }
@@ -353,8 +353,8 @@ impl Backend for NodeBackend {
     ) -> Result<Prepared, BackendError> {
         let member = self.node.member().ok_or(BackendError::NoCluster)?;
         let now_ms = member.host.clock.wall_ms();
-        let (keeper, node) = (&member.keeper, member.me.node);
-        trust::prepare_rotation(keeper, node, now_ms, authority, recovery, new_root)
+        let (cert_store, node) = (&member.keeper, member.me.node);
+        trust::prepare_rotation(cert_store, node, now_ms, authority, recovery, new_root)
             .map_err(|error| BackendError::Failed(error.to_string()))
     }
 

@@ -47,12 +47,12 @@ impl Authority {
         node: NodeId,
         role: NodeRole,
     ) -> Result<CertificateStore, CertificateStoreError> {
-        let keeper = CertificateStore::with_key(None, new_key()?);
+        let store = CertificateStore::with_key(None, new_key()?);
         let identity = identity(&self.cluster, node, role);
         let certified = self
             .issuing
-            .certify(&identity, &keeper.public_key()?, now_ms())?;
-        keeper.install(NodeCertificates {
+            .certify(&identity, &store.public_key()?, now_ms())?;
+        store.install(NodeCertificates {
             cluster: self.cluster.clone(),
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,
@@ -60,7 +60,7 @@ impl Authority {
             roots: vec![self.issuing.root_pem().to_owned()],
             foreign: BTreeMap::new(),
         })?;
-        Ok(keeper)
+        Ok(store)
     }
 }
 

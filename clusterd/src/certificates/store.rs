@@ -107,7 +107,7 @@ struct Keys {
 /// The certificates and TLS configuration in use.
 #[derive(Debug)]
 struct Current {
-    papers: NodeCertificates,
+    certificates: NodeCertificates,
     identity: Identity,
     credentials: Credentials,
     anchors: Anchors,
@@ -182,15 +182,15 @@ impl CertificateStore {
                 key
             }
         };
-        let keeper = CertificateStore::with_key(Some(folder.clone()), key);
-        let papers: Option<NodeCertificates> = read_json(&folder.join("papers.json"))?;
-        if let Some(papers) = papers {
-            keeper.publish(papers)?;
+        let store = CertificateStore::with_key(Some(folder.clone()), key);
+        let certificates: Option<NodeCertificates> = read_json(&folder.join("papers.json"))?;
+        if let Some(certificates) = certificates {
+            store.publish(certificates)?;
         }
-        *keeper.inner.issuing.locked() = keeper.open_issuing(ISSUING)?.map(Arc::new);
-        *keeper.inner.next.locked() = keeper.open_issuing(NEXT)?.map(Arc::new);
-        keeper.load_account_keys(&folder)?;
-        Ok(keeper)
+        *store.inner.issuing.locked() = store.open_issuing(ISSUING)?.map(Arc::new);
+        *store.inner.next.locked() = store.open_issuing(NEXT)?.map(Arc::new);
+        store.load_account_keys(&folder)?;
+        Ok(store)
     }
 
     fn open_issuing(&self, name: &str) -> Result<Option<IssuingKey>, CertificateStoreError> {
@@ -282,22 +282,25 @@ impl CertificateStore {
     }
 
     /// Saves certificates, and then starts using them.
-    pub fn install(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
+    pub fn install(&self, certificates: NodeCertificates) -> Result<(), CertificateStoreError> {
         // Validate them before replacing working ones.
-        self.current_of(&papers)?;
+        self.current_of(&certificates)?;
         if let Some(folder) = &self.inner.folder {
-            let text = serde_json::to_vec_pretty(&papers).unwrap_or_default();
+            let text = serde_json::to_vec_pretty(&certificates).unwrap_or_default();
             write(&folder.join("papers.json"), &text)?;
         }
-        self.publish(papers)
+        self.publish(certificates)
     }
 
-    fn current_of(&self, papers: &NodeCertificates) -> Result<Current, CertificateStoreError> {
+    fn current_of(
+        &self,
+        certificates: &NodeCertificates,
+    ) -> Result<Current, CertificateStoreError> {
         let key_pem = self.inner.key.serialize_pem();
-        let credentials = Credentials::from_pem(&papers.chain_pem, &key_pem)?;
+        let credentials = Credentials::from_pem(&certificates.chain_pem, &key_pem)?;
         let identity = credentials.identity().map_err(tls::TlsError::from)?;
-        let roots = tls::root_store(papers.roots.iter().map(String::as_str))?;
-        let foreign = papers
+        let roots = tls::root_store(certificates.roots.iter().map(String::as_str))?;
+        let foreign = certificates
             .foreign
             .iter()
             .map(|(name, pem)| {
@@ -306,13 +309,13 @@ impl CertificateStore {
             })
             .collect::<Result<_, tls::TlsError>>()?;
         let anchors = Anchors {
-            cluster: papers.cluster.clone(),
+            cluster: certificates.cluster.clone(),
             roots: Arc::new(roots),
             foreign,
         };
         let server = tls::server_with_remotes(anchors.clone(), self.remotes(), &credentials)?;
         Ok(Current {
-            papers: papers.clone(),
+            certificates: certificates.clone(),
             identity,
             credentials,
             anchors,
@@ -320,8 +323,8 @@ impl CertificateStore {
         })
     }
 
-    fn publish(&self, papers: NodeCertificates) -> Result<(), CertificateStoreError> {
-        let current = self.current_of(&papers)?;
+    fn publish(&self, certificates: NodeCertificates) -> Result<(), CertificateStoreError> {
+        let current = self.current_of(&certificates)?;
         self.inner.current.send_replace(Some(Arc::new(current)));
         std::mem::take(&mut *self.inner.outdated.locked()).store(true, Ordering::Relaxed);
         Ok(())
@@ -330,7 +333,7 @@ impl CertificateStore {
     /// Returns the node's certificates; `None` before it is in a cluster.
     pub fn papers(&self) -> Option<NodeCertificates> {
         let current = self.inner.current.borrow();
-        current.as_ref().map(|current| current.papers.clone())
+        current.as_ref().map(|current| current.certificates.clone())
     }
 
     /// Returns the identity in the node's certificate.
@@ -341,12 +344,12 @@ impl CertificateStore {
 
     /// Installs a renewed certificate.
     pub fn renewed(&self, certified: Certified) -> Result<(), CertificateStoreError> {
-        let papers = self.papers().ok_or(CertificateStoreError::NoPapers)?;
+        let certificates = self.papers().ok_or(CertificateStoreError::NoPapers)?;
         self.install(NodeCertificates {
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,
             generation: certified.generation,
-            ..papers
+            ..certificates
         })
     }
 
@@ -359,7 +362,7 @@ impl CertificateStore {
             .collect();
         self.addresses().record(addresses);
         self.inner.remotes.set(state.remotes.peers.values());
-        let Some(papers) = self.papers() else {
+        let Some(certificates) = self.papers() else {
             return Ok(());
         };
         let Trust {
@@ -379,13 +382,13 @@ impl CertificateStore {
             .iter()
             .map(|(name, cluster)| (name.clone(), cluster.root_pem.clone()))
             .collect();
-        if papers.roots == roots && papers.foreign == foreign {
+        if certificates.roots == roots && certificates.foreign == foreign {
             return Ok(());
         }
         self.install(NodeCertificates {
             roots,
             foreign,
-            ..papers
+            ..certificates
         })
     }
 
@@ -503,7 +506,7 @@ impl CertificateStore {
             Arc::new(move |found| meant.is_empty() || meant.contains(&found.node)),
         );
         // An expired certificate would fail the handshake. Without one, the node can still request a renewal.
-        let good = current.papers.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;
+        let good = current.certificates.ends_at_ms > host_util::clock::realtime_ns() / 1_000_000;
         let config = tls::client(expect, good.then_some(&current.credentials))?;
         Ok(if good {
             config.into()

@@ -154,38 +154,41 @@ fn contradiction(measure: &str, folder: &str, groups: &Groups, seen: &Seen) -> O
 
 /// Verifies a monitor's reported measures against the kernel's view. `folder` is the name of the monitor's directory.
 pub fn measures(
-    told: &[wire::Measure],
+    reported: &[wire::Measure],
     folder: &str,
     groups: &Groups,
     seen: &Seen,
 ) -> Vec<Measure> {
-    if told.is_empty() {
+    if reported.is_empty() {
         return vec![Measure::missing(
             "confinement",
             "this monitor is from a release without confinement; migrate or restart its VM",
         )];
     }
     let mut measures: Vec<Measure> = Vec::new();
-    for told in told {
+    for measure in reported {
         // The daemon and the monitor may both report a measure.
-        if let Some(known) = measures.iter_mut().find(|known| known.name == told.name) {
-            if known.applied && !told.applied {
+        if let Some(known) = measures.iter_mut().find(|known| known.name == measure.name) {
+            if known.applied && !measure.applied {
                 known.applied = false;
-                known.detail = told.detail.clone();
+                known.detail = measure.detail.clone();
             }
             continue;
         }
-        let against = told
+        let against = measure
             .applied
-            .then(|| contradiction(&told.name, folder, groups, seen))
+            .then(|| contradiction(&measure.name, folder, groups, seen))
             .flatten();
         measures.push(match against {
             None => Measure {
-                name: told.name.clone(),
-                applied: told.applied,
-                detail: told.detail.clone(),
+                name: measure.name.clone(),
+                applied: measure.applied,
+                detail: measure.detail.clone(),
             },
-            Some(why) => Measure::missing(&told.name, format!("{why}; expected: {}", told.detail)),
+            Some(why) => Measure::missing(
+                &measure.name,
+                format!("{why}; expected: {}", measure.detail),
+            ),
         });
     }
     measures
@@ -227,7 +230,7 @@ mod tests {
     const CONFINED: &str = "Name:\tvmm\nUid:\t805306369\t805306369\t805306369\t805306369\nNSpid:\t4711\t1\nCapPrm:\t0000000000000000\nCapEff:\t0000000000000000\nNoNewPrivs:\t1\nSeccomp:\t2\n";
     const ROOT: &str = "Name:\tvmm\nUid:\t0\t0\t0\t0\nNSpid:\t4711\nCapPrm:\t000001ffffffffff\nCapEff:\t000001ffffffffff\nNoNewPrivs:\t0\nSeccomp:\t0\n";
 
-    fn told(name: &str, applied: bool) -> wire::Measure {
+    fn reported_measure(name: &str, applied: bool) -> wire::Measure {
         wire::Measure {
             name: name.into(),
             applied,
@@ -254,7 +257,10 @@ mod tests {
             "processes",
             "seccomp",
         ];
-        let all: Vec<wire::Measure> = names.iter().map(|name| told(name, true)).collect();
+        let all: Vec<wire::Measure> = names
+            .iter()
+            .map(|name| reported_measure(name, true))
+            .collect();
         for (status, applied) in [(CONFINED, true), (ROOT, false), ("", true)] {
             let measures = measures(&all, "vm-1", &groups, &seen(status));
             for measure in &measures[..4] {
@@ -269,8 +275,13 @@ mod tests {
     #[test]
     fn measure_needs_all_reports_to_agree() {
         let groups = Groups::new(Vec::new(), Path::new("/d"));
-        let twice = [told("uid", true), told("uid", false), told("mounts", true)];
-        let measures_of = |told: &[wire::Measure]| measures(told, "vm-1", &groups, &seen(CONFINED));
+        let twice = [
+            reported_measure("uid", true),
+            reported_measure("uid", false),
+            reported_measure("mounts", true),
+        ];
+        let measures_of =
+            |reported: &[wire::Measure]| measures(reported, "vm-1", &groups, &seen(CONFINED));
         let found = measures_of(&twice);
         assert_eq!(found.len(), 2);
         assert!(!found[0].applied && found[1].applied);

@@ -53,7 +53,7 @@ pub async fn check(
     log: &Log,
     host: &Host,
     dialer: &Dialer,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
 ) -> NodeChecked {
     let state = log.state();
     let (probe, facts, peers, volumes, links) = tokio::join!(
@@ -86,8 +86,8 @@ pub async fn check(
     };
     findings.push(super::cpu(&facts.cpu, &others));
     if state.level >= DISK_BOOTS && !is_witness(&state, me.node) {
-        let told = own.and_then(|node| node.facts.qemu.as_deref());
-        findings.push(super::qemu::judge(facts.qemu.as_deref(), told));
+        let registered = own.and_then(|node| node.facts.qemu.as_deref());
+        findings.push(super::qemu::judge(facts.qemu.as_deref(), registered));
         findings.extend(own.and_then(|node| super::guest_cpu::of_member(&state, node)));
         findings.extend(facts.qemu.is_ok().then(|| super::qemu::judge_probe(probe)));
     }
@@ -108,12 +108,12 @@ pub async fn check(
     findings.push(super::clock(ahead_ms, &whose));
     let authority = state.trust.authority.as_ref();
     let root = authority.and_then(|authority| authority.roots.last());
-    if let (Some(root), Some(papers)) = (root, keeper.papers()) {
+    if let (Some(root), Some(installed)) = (root, cert_store.papers()) {
         let now_ms = host.clock.wall_ms();
-        let certificates = super::certificates(papers.ends_at_ms, root.ends_at_ms, now_ms);
+        let certificates = super::certificates(installed.ends_at_ms, root.ends_at_ms, now_ms);
         findings.push(certificates);
     }
-    if let Some(key) = keeper.issuing().filter(|key| !key.has_intermediate()) {
+    if let Some(key) = cert_store.issuing().filter(|key| !key.has_intermediate()) {
         let expiry = proto::instant::utc(key.issuing.ends_at_ms);
         findings.push(Finding::warning(
             "issuing CA",
@@ -334,13 +334,13 @@ mod tests {
     #[test]
     fn reference_clock_is_leader_or_median() {
         let peers = [peer(2, 9_000), peer(3, 5), peer(4, -7)];
-        let told = |leader| reference(&peers, leader);
+        let reference_for = |leader| reference(&peers, leader);
         assert_eq!(
-            told(Some(NodeId(2))),
+            reference_for(Some(NodeId(2))),
             (Some(9_000), "n2 (the leader)".into())
         );
         for leader in [Some(NodeId(1)), None] {
-            assert_eq!(told(leader), (Some(5), "n3".into()));
+            assert_eq!(reference_for(leader), (Some(5), "n3".into()));
         }
         assert_eq!(reference(&[], None).0, None);
     }

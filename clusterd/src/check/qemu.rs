@@ -6,24 +6,24 @@ use cluster_model::{Firmware, QemuFacts};
 use super::Finding;
 use crate::host::monitors::HelperError;
 
-/// Compares the installed QEMU (`now`) with the registered one (`told`).
-pub(super) fn judge(now: Result<&QemuFacts, &String>, told: Option<&QemuFacts>) -> Finding {
+/// Compares the installed QEMU (`now`) with the registered one.
+pub(super) fn judge(now: Result<&QemuFacts, &String>, registered: Option<&QemuFacts>) -> Finding {
     const NAME: &str = "qemu";
     let mut comparable = now.ok().cloned();
     // Below level 3 the log has no hardware facts.
-    if let (Some(now), Some(told)) = (&mut comparable, told)
-        && told.hardware == HardwareFacts::default()
+    if let (Some(now), Some(registered)) = (&mut comparable, registered)
+        && registered.hardware == HardwareFacts::default()
     {
         now.hardware = HardwareFacts::default();
     }
     // Below level 4 it lacks these.
-    if let (Some(now), Some(told)) = (&mut comparable, told)
-        && told.hardware.cpu_catalog.is_none()
+    if let (Some(now), Some(registered)) = (&mut comparable, registered)
+        && registered.hardware.cpu_catalog.is_none()
     {
         (now.hardware.cpu_catalog, now.hardware.lacks_vhost_net) = (None, false);
-        now.hardware.huge_pages = told.hardware.huge_pages;
+        now.hardware.huge_pages = registered.hardware.huge_pages;
     }
-    if comparable.as_ref() != told {
+    if comparable.as_ref() != registered {
         let what = "QEMU, its firmware, swtpm, vhost-net, the huge page pool or the CPU has changed since clusterd started";
         return Finding::warning(NAME, what, "systemctl restart clusterd; VMs keep running");
     }

@@ -1,7 +1,7 @@
 //! Keeps each node's history on two other nodes, its *mirrors*.
 //!
 //! A source forwards its new points at once. In addition, every node regularly compares what it holds with the other
-//! keepers, and sends the tracks that differ. That fills a node that was away, is new or has lost its disk.
+//! replicas, and sends the tracks that differ. That fills a node that was away, is new or has lost its disk.
 
 use std::time::Duration;
 
@@ -35,14 +35,14 @@ fn mirrors(candidates: impl Iterator<Item = NodeId>, source: NodeId) -> Vec<Node
 }
 
 /// The available nodes that should hold a source's history. A witness holds only its own.
-fn keepers(state: &ClusterState, source: NodeId) -> Vec<NodeId> {
+fn replicas(state: &ClusterState, source: NodeId) -> Vec<NodeId> {
     let nodes = state.nodes.values();
     let present = nodes.filter(|it| matches!(it.liveness, Liveness::Up | Liveness::Quarantined));
     let present: Vec<_> = present.map(|it| (it.id, it.role)).collect();
     let candidates = present.iter().filter(|it| it.1 != NodeRole::Witness);
-    let mut keepers = mirrors(candidates.map(|it| it.0), source);
-    keepers.extend(present.iter().map(|it| it.0).find(|id| *id == source));
-    keepers
+    let mut replicas = mirrors(candidates.map(|it| it.0), source);
+    replicas.extend(present.iter().map(|it| it.0).find(|id| *id == source));
+    replicas
 }
 
 pub(super) fn client(
@@ -75,7 +75,7 @@ pub(super) async fn forward(member: &Member, mut samples: mpsc::Receiver<Tracks>
         for (key, points) in &tracks {
             codec::encode(*key, points, &mut bytes);
         }
-        let mut mirrors = keepers(&member.state(), me);
+        let mut mirrors = replicas(&member.state(), me);
         mirrors.retain(|it| *it != me);
         // The next repair makes up for a failure.
         join_all(
@@ -87,17 +87,17 @@ pub(super) async fn forward(member: &Member, mut samples: mpsc::Receiver<Tracks>
     }
 }
 
-/// Completes the other keepers' copies, and hands over the tracks that this node no longer has to keep.
+/// Completes the other replicas' copies, and hands over the tracks that this node no longer has to keep.
 pub(super) async fn repair(member: &Member, history: &History) {
     let me = member.me.node;
     loop {
         tokio::time::sleep(REPAIR_INTERVAL).await;
         let sources = history.lock().sources();
         for source in sources {
-            let keepers = keepers(&member.state(), source);
-            let hands_over = source != me && !keepers.is_empty() && !keepers.contains(&me);
+            let replicas = replicas(&member.state(), source);
+            let hands_over = source != me && !replicas.is_empty() && !replicas.contains(&me);
             let mut is_complete = true;
-            for to in keepers.into_iter().filter(|it| *it != me) {
+            for to in replicas.into_iter().filter(|it| *it != me) {
                 if let Err(status) = complete(member, history, (source, to), hands_over).await {
                     // A node of an older release does not have these calls.
                     tracing::debug!(%status, %to, "cannot copy the usage history");
@@ -158,7 +158,7 @@ impl CopiesService {
     /// Refuses tracks that this node would not keep, so that the sender does not drop its own copy.
     fn accept(&self, source: u64) -> Result<NodeId, Status> {
         let (source, me) = (NodeId(source), self.node.member().map(|it| it.me.node));
-        if !me.is_some_and(|me| keepers(&self.node.state(), source).contains(&me)) {
+        if !me.is_some_and(|me| replicas(&self.node.state(), source).contains(&me)) {
             return Err(Status::failed_precondition(
                 "this node does not keep that history",
             ));

@@ -22,16 +22,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Describes an account for the broker. It has no secret if this node lacks the key.
-pub(crate) fn open(keeper: &CertificateStore, account: &Account) -> wire::Account {
+pub(crate) fn open(cert_store: &CertificateStore, account: &Account) -> wire::Account {
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     wire::Account {
         user: account.user.clone(),
         key: account.key.clone(),
-        secret: keeper.open_account(account).map(|it| match account.method {
-            SignInMethod::Password => Secret::Password(text(it)),
-            SignInMethod::Keytab => Secret::Keytab(it),
-            SignInMethod::CephKey => Secret::CephKey(text(it)),
-        }),
+        secret: cert_store
+            .open_account(account)
+            .map(|it| match account.method {
+                SignInMethod::Password => Secret::Password(text(it)),
+                SignInMethod::Keytab => Secret::Keytab(it),
+                SignInMethod::CephKey => Secret::CephKey(text(it)),
+            }),
     }
 }
 
@@ -72,7 +74,7 @@ pub(crate) fn for_node(state: &ClusterState, node: NodeId, volume: VolumeId) -> 
 /// that may see it. Returns `None` for an address that needs no account.
 pub(crate) fn for_address(
     state: &ClusterState,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     url: &str,
 ) -> io::Result<Option<wire::Account>> {
     let server = |url: &str| {
@@ -89,7 +91,7 @@ pub(crate) fn for_address(
     let records = beside.filter_map(|it| state.accounts.get(&it.id));
     let mut accounts = records
         .filter(|it| it.refusal.is_none())
-        .map(|it| open(keeper, &it.account));
+        .map(|it| open(cert_store, &it.account));
     accounts.find(|it| it.secret.is_some()).map(Some).ok_or_else(|| {
         io::Error::other(format!(
             "this cluster has no account for {url}; first add a volume on the same server, such as another directory of the share, with an account that can read both"
@@ -98,7 +100,7 @@ pub(crate) fn for_address(
 }
 
 /// Gets the keys that this node lacks, until the task is dropped.
-pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, dialer: Dialer) {
+pub(crate) async fn fetch_keys(me: NodeId, log: Log, cert_store: CertificateStore, dialer: Dialer) {
     let (mut states, mut pause) = (log.raft.state(), RETRY_PAUSE);
     loop {
         let state = states.borrow_and_update().clone();
@@ -107,11 +109,11 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
         let needed = needed.chain(for_sign_in(&state, me).map(|it| (None, it)));
         let needed = needed.chain(for_backups(&state, me).map(|it| (None, it)));
         let missing: Vec<_> = needed
-            .filter(|(_, it)| keeper.account_key(it).is_none())
+            .filter(|(_, it)| cert_store.account_key(it).is_none())
             .collect();
         let mut is_complete = true;
         for (volume, account) in missing {
-            is_complete &= fetch_key(&state, volume, (&keeper, &dialer), account).await;
+            is_complete &= fetch_key(&state, volume, (&cert_store, &dialer), account).await;
         }
         if is_complete {
             pause = RETRY_PAUSE;
@@ -129,7 +131,7 @@ pub(crate) async fn fetch_keys(me: NodeId, log: Log, keeper: CertificateStore, d
 pub(crate) async fn fetch_key(
     state: &ClusterState,
     volume: Option<VolumeId>,
-    (keeper, dialer): (&CertificateStore, &Dialer),
+    (cert_store, dialer): (&CertificateStore, &Dialer),
     account: &Account,
 ) -> bool {
     let nodes = state.nodes.values();
@@ -140,7 +142,7 @@ pub(crate) async fn fetch_key(
         true => None,
         false => select_ok(asks).await.ok().map(|(key, _)| key),
     };
-    let kept = key.map(|key| keeper.keep_account_key(key, |it| is_used(state, it)));
+    let kept = key.map(|key| cert_store.keep_account_key(key, |it| is_used(state, it)));
     if let Some(Err(error)) = &kept {
         tracing::warn!(%error, "cannot save the key to a stored secret");
     }

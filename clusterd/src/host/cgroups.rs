@@ -423,7 +423,7 @@ impl Groups {
                     .hierarchies
                     .iter()
                     .find(|hierarchy| hierarchy.controllers.contains(&controller));
-                let told = match holder {
+                let availability = match holder {
                     None => Err("no cgroup hierarchy on this host has the controller".to_owned()),
                     Some(hierarchy) => may_write(&hierarchy.base).map(|()| {
                         let version = match hierarchy.version {
@@ -433,7 +433,7 @@ impl Groups {
                         format!("cgroup {version}, below {}", hierarchy.base.display())
                     }),
                 };
-                (controller, told)
+                (controller, availability)
             })
             .collect()
     }

@@ -52,7 +52,7 @@ pub(crate) async fn keep(
     incarnation: Incarnation,
     log: Log,
     broker: Broker,
-    keeper: CertificateStore,
+    cert_store: CertificateStore,
 ) {
     let mut states = log.raft.state();
     // The registration after a reboot tells the log that none of this node's keys has a write left.
@@ -76,7 +76,7 @@ pub(crate) async fn keep(
         }
         may_have_luns = false;
         broker.relays().detach_luns();
-        let Err(error) = link(me, &log, &broker, &keeper).await;
+        let Err(error) = link(me, &log, &broker, &cert_store).await;
         if std::mem::replace(&mut reported, error.to_string()) != reported
             && of_node(&log.state(), me).next().is_some()
         {
@@ -90,7 +90,7 @@ async fn link(
     me: NodeId,
     log: &Log,
     broker: &Broker,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
 ) -> Result<std::convert::Infallible, LinkError> {
     broker.ensure().await?;
     // The broker may have seen a newer record through an earlier daemon, and must never get an older one.
@@ -102,13 +102,16 @@ async fn link(
         .await?
         .into_inner();
     let (mut states, mut calls) = (log.raft.state(), JoinSet::new());
-    let mut keys = keeper.watch_account_keys();
+    let mut keys = cert_store.watch_account_keys();
     let (mut sent, mut answers) = (None, Vec::new());
     loop {
         let state = states.borrow_and_update().clone();
         let described = of_node(&state, me).map(|volume| {
             let record = state.luns.get(&volume.id).cloned().unwrap_or_default();
-            (volume.id, (describe(&state, volume, me, keeper), record))
+            (
+                volume.id,
+                (describe(&state, volume, me, cert_store), record),
+            )
         });
         let now: Sent = described.collect();
         if let Some(luns) = changes(sent.as_ref(), &now, !answers.is_empty()) {
@@ -145,7 +148,7 @@ fn describe(
     state: &ClusterState,
     volume: &Volume,
     me: NodeId,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
 ) -> AttachedLun {
     let known = state.accounts.get(&volume.id);
     AttachedLun {
@@ -154,7 +157,7 @@ fn describe(
         volume_uuid: volume.uuid.clone(),
         settle_ms: volume.late_write_ms(&state.settings),
         record: Default::default(),
-        account: known.map(|it| accounts::open(keeper, &it.account)),
+        account: known.map(|it| accounts::open(cert_store, &it.account)),
         is_refused: known.is_some_and(|it| it.refusal.is_some()),
         suspension: state.sign_in_suspension(volume.id, me).map(str::to_owned),
     }

@@ -98,9 +98,9 @@ pub fn ways_to(networks: &Networks, addresses: Vec<String>) -> (Vec<String>, Vec
         let destination: SocketAddr = address.parse().ok()?;
         networks.way_to(destination.ip(), &own)
     };
-    let ways = addresses
+    let routes = addresses
         .into_iter()
         .filter_map(|address| Some((way(&address)?.to_string(), address)));
-    let (from, to) = ways.unzip();
+    let (from, to) = routes.unzip();
     (to, from)
 }

@@ -1,4 +1,4 @@
-//! The ways to volumes that this node does not reach directly: relays on other nodes, as determined by
+//! The routes to volumes that this node does not reach directly: relays on other nodes, as determined by
 //! [`super::storage_paths`], and this host's broker for each LUN that [`super::luns`] has attached.
 
 use std::collections::BTreeMap;

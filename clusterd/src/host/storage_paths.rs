@@ -38,8 +38,8 @@ fn redirected(
     state: &ClusterState,
 ) -> impl Iterator<Item = (NodeId, &Volume, &cluster_model::replicated::state::Redirect)> {
     state.volumes.values().flat_map(|volume| {
-        let ways = volume.redirected.iter();
-        ways.map(move |(node, redirect)| (*node, volume, redirect))
+        let redirects = volume.redirected.iter();
+        redirects.map(move |(node, redirect)| (*node, volume, redirect))
     })
 }
 
@@ -141,7 +141,7 @@ impl PathReconciler {
         {
             offers.insert(through, self.ask(state, through).await);
         }
-        let ways = own.iter().filter_map(|(_, volume, redirect)| {
+        let routes = own.iter().filter_map(|(_, volume, redirect)| {
             // A node that does not answer may still be relaying, because its broker survives a daemon restart.
             let offer = offers.get(&redirect.through)?.as_ref();
             let known = self.host.broker.relays().redirect_of(volume.id);
@@ -157,20 +157,20 @@ impl PathReconciler {
             );
             Some((volume.id, relay?))
         });
-        let ways: BTreeMap<VolumeId, Relay> = ways.collect();
+        let routes: BTreeMap<VolumeId, Relay> = routes.collect();
         let relays = self.host.broker.relays();
-        let is_incomplete = ways.len() < own.len();
-        relays.set(ways);
+        let is_incomplete = routes.len() < own.len();
+        relays.set(routes);
         // A LUN that is not attached yet is left out, and its disks then keep their route.
         let for_monitors = state.volumes.values().filter_map(|volume| {
             let relay = relays.to(volume.id)?;
-            let way = Way {
+            let route = Way {
                 volume: volume.url.clone(),
                 relay: relay.address,
                 certificate: relay.certificate,
                 ticket: relay.ticket,
             };
-            Some((volume.id, way))
+            Some((volume.id, route))
         });
         let for_monitors: Vec<_> = for_monitors.collect();
         if is_incomplete {
@@ -206,25 +206,28 @@ impl PathReconciler {
     async fn update_monitors(&mut self, state: &ClusterState, all: &[(VolumeId, Way)]) -> bool {
         let table = self.host.monitors.table().borrow().clone();
         self.sent.retain(|nonce, _| table.contains_key(nonce));
-        let mut telling = JoinSet::new();
+        let mut updates = JoinSet::new();
         for (nonce, monitor) in table.iter() {
-            let ways = all
+            let routes = all
                 .iter()
                 .filter(|(volume, _)| state.may_know_route(monitor.vm(), *volume));
-            let ways: Vec<Way> = ways.map(|(_, way)| way.clone()).collect();
-            if self.sent.get(nonce) == Some(&ways) {
+            let routes: Vec<Way> = routes.map(|(_, route)| route.clone()).collect();
+            if self.sent.get(nonce) == Some(&routes) {
                 continue;
             }
             let (nonce, monitor) = (*nonce, monitor.clone());
-            telling.spawn(
-                async move { (nonce, monitor.take_ways(ways.clone()).await.map(|()| ways)) },
-            );
+            updates.spawn(async move {
+                (
+                    nonce,
+                    monitor.take_ways(routes.clone()).await.map(|()| routes),
+                )
+            });
         }
         let mut all = true;
-        while let Some(sent) = telling.join_next().await {
+        while let Some(sent) = updates.join_next().await {
             match sent {
-                Ok((nonce, Ok(ways))) => {
-                    self.sent.insert(nonce, ways);
+                Ok((nonce, Ok(routes))) => {
+                    self.sent.insert(nonce, routes);
                 }
                 Ok((_, Err(error))) => {
                     all = false;

@@ -62,8 +62,8 @@ impl Certificates {
     }
 
     fn node_config(&self) -> Result<Arc<ServerConfig>, CertificateError> {
-        let papers = self.store.papers();
-        let chain = papers.map(|papers| papers.chain_pem).unwrap_or_default();
+        let certificates = self.store.papers();
+        let chain = certificates.map(|it| it.chain_pem).unwrap_or_default();
         let mut cached = self.of_node.locked();
         if let Some((_, config)) = cached.as_ref().filter(|(known, _)| *known == chain) {
             return Ok(config.clone());

@@ -43,7 +43,7 @@ pub(crate) fn mismatch(me: &Identity, state: &ClusterState) -> Option<String> {
 }
 
 /// Announces this node's address whenever its replica has another one.
-pub(crate) async fn repeat(me: Identity, log: Log, keeper: CertificateStore, dialer: Dialer) {
+pub(crate) async fn repeat(me: Identity, log: Log, cert_store: CertificateStore, dialer: Dialer) {
     let mut rounds = 0_u64;
     loop {
         let state = log.state();
@@ -57,9 +57,9 @@ pub(crate) async fn repeat(me: Identity, log: Log, keeper: CertificateStore, dia
                 // Another node may have taken over this node's former address.
                 let known = state.voters.iter().chain([&me.node]);
                 let recorded = known.filter_map(|id| Some(state.nodes.get(id)?.address.clone()));
-                let mut peers = voter_addresses(&state, &keeper);
+                let mut peers = voter_addresses(&state, &cert_store);
                 peers.extend(recorded);
-                peers.extend(announced(&keeper));
+                peers.extend(announced(&cert_store));
                 announce(&dialer, me.node, &me.config.advertise, peers).await;
             }
         }
@@ -67,15 +67,15 @@ pub(crate) async fn repeat(me: Identity, log: Log, keeper: CertificateStore, dia
     }
 }
 
-fn announced(keeper: &CertificateStore) -> Vec<String> {
-    let book = keeper.addresses();
+fn announced(cert_store: &CertificateStore) -> Vec<String> {
+    let book = cert_store.addresses();
     let all = book.announced(Instant::now());
     all.map(|(_, address)| address.clone()).collect()
 }
 
-fn voter_addresses(state: &ClusterState, keeper: &CertificateStore) -> Vec<String> {
+fn voter_addresses(state: &ClusterState, cert_store: &CertificateStore) -> Vec<String> {
     let voters = state.voters.iter();
-    voters.filter_map(|id| keeper.address_of(*id)).collect()
+    voters.filter_map(|id| cert_store.address_of(*id)).collect()
 }
 
 /// Announces `address` to `peers`, and then to the voters that they name.
@@ -125,20 +125,22 @@ async fn call(
 /// Notes the address of the authenticated node `from`.
 pub(crate) fn answer(
     log: &Log,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     from: NodeId,
     address: String,
 ) -> Result<AnnounceReply, Status> {
     if address.len() > ADDRESS_BYTES_MAX || proto::address::host_port(&address).is_none() {
         return Err(Status::invalid_argument("the address is not HOST:PORT"));
     }
-    if keeper.address_of(from).as_ref() != Some(&address) {
+    if cert_store.address_of(from).as_ref() != Some(&address) {
         tracing::info!(node = %from, address, "a node announced a new address");
     }
-    keeper.addresses().announce(from, address, Instant::now());
+    cert_store
+        .addresses()
+        .announce(from, address, Instant::now());
     Ok(AnnounceReply {
         node_id: log.raft.node().0,
         name: log.state().node_label(log.raft.node()),
-        voters: voter_addresses(&log.state(), keeper),
+        voters: voter_addresses(&log.state(), cert_store),
     })
 }

@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) faults: Faults,
     pub(crate) fence_probes: crate::fencing::Probes,
-    pub(crate) keeper: CertificateStore,
+    pub(crate) cert_store: CertificateStore,
     pub(crate) tls_listener: TlsListener,
     pub(crate) dialer: Dialer,
     pub(crate) member: watch::Sender<Option<Arc<Member>>>,

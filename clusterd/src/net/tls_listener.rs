@@ -110,7 +110,7 @@ pub(crate) trait HttpsServer: std::fmt::Debug + Send + Sync {
 /// Accepts TLS connections on the node's port. Clones share the connection limits.
 #[derive(Clone, Debug)]
 pub struct TlsListener {
-    keeper: CertificateStore,
+    cert_store: CertificateStore,
     /// Connections of each node, to be broken when it is removed.
     of_nodes: Arc<Mutex<HashMap<NodeId, Vec<Weak<AtomicBool>>>>>,
     /// The nodes' addresses, which other clients must not be able to crowd out.
@@ -121,10 +121,10 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
-    /// Creates a listener that uses the certificate in `keeper`.
-    pub fn new(keeper: CertificateStore) -> TlsListener {
+    /// Creates a listener that uses the certificate in `cert_store`.
+    pub fn new(cert_store: CertificateStore) -> TlsListener {
         TlsListener {
-            keeper,
+            cert_store,
             of_nodes: Arc::default(),
             nodes_at: Arc::default(),
             https: None,
@@ -231,7 +231,7 @@ impl TlsListener {
         anonymous: &Arc<ConnectionCounter>,
     ) -> io::Result<Option<TlsConnection>> {
         let config = self
-            .keeper
+            .cert_store
             .server_config()
             .ok_or_else(|| io::Error::other("this node is not in a cluster yet"))?;
         stream.set_nodelay(true)?;
@@ -291,11 +291,15 @@ impl TlsListener {
         };
         let gone = || io::Error::other("this node's certificates were removed");
         let now = UnixTime::since_unix_epoch(Duration::from_nanos(host_util::clock::realtime_ns()));
-        if let Ok(node) = self.keeper.remotes().node(leaf, above, Usage::Client, now) {
+        if let Ok(node) = self
+            .cert_store
+            .remotes()
+            .node(leaf, above, Usage::Client, now)
+        {
             return Ok(Credential::Remote(node));
         }
         let member = self
-            .keeper
+            .cert_store
             .anchors()
             .ok_or_else(gone)?
             .member(leaf, above, Usage::Client, now)

@@ -121,9 +121,9 @@ impl NodeHandle {
         recovery: &RecoveryKey,
         predecessor: Option<&Predecessor>,
     ) -> Result<NewAuthority, BeginError> {
-        let keeper = &self.shared.keeper;
+        let cert_store = &self.shared.cert_store;
         let now_ms = self.shared.clock.wall_ms();
-        let earlier = keeper.papers().map(|papers| papers.cluster);
+        let earlier = cert_store.papers().map(|it| it.cluster);
         let cluster = match (predecessor.map(|old| old.cluster.clone()), earlier) {
             (Some(old), Some(earlier)) if old != earlier => {
                 return Err(BeginError::HalfWay(earlier));
@@ -133,7 +133,7 @@ impl NodeHandle {
         };
         let root = RootKey::make(recovery, now_ms)?;
         let issuing = root.issue(1, FIRST_NODE, now_ms)?;
-        let key = keeper.public_key().map_err(NodeError::from)?;
+        let key = cert_store.public_key().map_err(NodeError::from)?;
         let identity = authority::identity(&cluster, FIRST_NODE, NodeRole::Voter);
         let certified =
             issuing.certify_named(&identity, &self.config().certificate_names(), &key, now_ms)?;
@@ -148,8 +148,8 @@ impl NodeHandle {
                 first_node_key: key.hash(),
             },
         };
-        keeper.keep_issuing(issuing).map_err(NodeError::from)?;
-        let papers = NodeCertificates {
+        cert_store.keep_issuing(issuing).map_err(NodeError::from)?;
+        let certificates = NodeCertificates {
             cluster,
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,
@@ -157,7 +157,7 @@ impl NodeHandle {
             roots: vec![root.root.certificate_pem],
             foreign: Default::default(),
         };
-        keeper.install(papers).map_err(NodeError::from)?;
+        cert_store.install(certificates).map_err(NodeError::from)?;
         Ok(own)
     }
 

@@ -29,12 +29,12 @@ impl NodeHandle {
                 token.node, config.name, token.node, config.name, config.name
             )));
         }
-        let keeper = &self.shared.keeper;
-        let (node, papers) =
-            trust::ask_to_join(&self.shared.dialer, keeper, &token, &config.advertise)
+        let cert_store = &self.shared.cert_store;
+        let (node, certificates) =
+            trust::ask_to_join(&self.shared.dialer, cert_store, &token, &config.advertise)
                 .await
                 .map_err(|why| BeginError::Refused { why })?;
-        keeper.install(papers).map_err(NodeError::from)?;
+        cert_store.install(certificates).map_err(NodeError::from)?;
         let member = self.become_member(self.identity(node)).await?;
         let mut state = member.log.raft.state();
         let there =

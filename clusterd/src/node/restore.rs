@@ -46,7 +46,7 @@ impl NodeHandle {
                 node: member.me.node,
             });
         }
-        let (config, keeper) = (self.shared.config.clone(), &self.shared.keeper);
+        let (config, cert_store) = (self.shared.config.clone(), &self.shared.cert_store);
         let path = file.to_owned();
         let read = host_util::spawn_blocking(move || backup::read(&path));
         let state = read.await.map_err(ended)??;
@@ -64,7 +64,7 @@ impl NodeHandle {
         let node = NodeId(state.applied.0 + 1);
         let now_ms = self.shared.clock.wall_ms();
         let issuing = root.issue(authority.issuing.generation + 1, node, now_ms)?;
-        let key = keeper.public_key().map_err(NodeError::from)?;
+        let key = cert_store.public_key().map_err(NodeError::from)?;
         let identity = authority::identity(&cluster.id, node, NodeRole::Voter);
         let certified =
             issuing.certify_named(&identity, &self.config().certificate_names(), &key, now_ms)?;
@@ -74,9 +74,9 @@ impl NodeHandle {
             key: key.hash(),
             issuing: issuing.issuing.clone(),
         };
-        keeper.keep_issuing(issuing).map_err(NodeError::from)?;
+        cert_store.keep_issuing(issuing).map_err(NodeError::from)?;
         let pem = |root: &cluster_model::access::Root| root.certificate_pem.clone();
-        let papers = NodeCertificates {
+        let certificates = NodeCertificates {
             cluster: cluster.id,
             chain_pem: certified.chain_pem,
             ends_at_ms: certified.ends_at_ms,
@@ -84,7 +84,7 @@ impl NodeHandle {
             roots: authority.roots.iter().map(pem).collect(),
             foreign: Default::default(),
         };
-        keeper.install(papers).map_err(NodeError::from)?;
+        cert_store.install(certificates).map_err(NodeError::from)?;
         // Until the old leases expire, VMs may still run on hosts that this one cannot reach.
         tokio::time::sleep(takeover::leases(&state, hosts_are_off)).await;
         let says = format!(

@@ -24,7 +24,7 @@ pub(super) fn serve(
     };
     let for_peers = {
         let https = node.config().web.enabled.then(|| {
-            let store = node.shared.keeper.clone();
+            let store = node.shared.cert_store.clone();
             Https::new(
                 node,
                 store,

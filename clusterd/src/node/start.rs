@@ -64,8 +64,8 @@ impl Node {
         // This must precede all writes.
         reserve::release_if_needed(&data_dir);
         let identity = read_identity(&data_dir)?;
-        let keeper = CertificateStore::open(&data_dir)?;
-        keeper.request_names(&config.tls_names);
+        let cert_store = CertificateStore::open(&data_dir)?;
+        cert_store.request_names(&config.tls_names);
         let listener =
             TcpListener::bind(config.listen)
                 .await
@@ -75,9 +75,9 @@ impl Node {
                 })?;
         let handle = NodeHandle {
             shared: Arc::new(Shared {
-                dialer: Dialer::new(config.source_address(), keeper.clone()),
-                tls_listener: TlsListener::new(keeper.clone()),
-                keeper,
+                dialer: Dialer::new(config.source_address(), cert_store.clone()),
+                tls_listener: TlsListener::new(cert_store.clone()),
+                cert_store,
                 clock: Clock::default(),
                 faults: Default::default(),
                 fence_probes: Default::default(),
@@ -226,7 +226,7 @@ impl NodeHandle {
             lease: Lease::default(),
             leader: Leader::default(),
             dialer,
-            keeper: shared.keeper.clone(),
+            keeper: shared.cert_store.clone(),
             measured: Measurements::default(),
         });
         tracing::info!(node = %stored.node, name = %config.name, address = config.advertise, "this node is a member");
@@ -244,7 +244,7 @@ impl NodeHandle {
             lease,
             leader,
             dialer,
-            keeper,
+            keeper: cert_store,
             measured,
         } = (**member).clone();
         let clock = host.clock.clone();
@@ -252,14 +252,14 @@ impl NodeHandle {
         self.spawn(crate::lease::announcement::repeat(
             me.clone(),
             log.clone(),
-            keeper.clone(),
+            cert_store.clone(),
             dialer.clone(),
         ));
         self.spawn(trust::keep_current(
             trust::RenewalContext {
                 node: me.node,
                 log: log.clone(),
-                keeper,
+                keeper: cert_store,
                 clock: clock.clone(),
                 dialer: dialer.clone(),
             },

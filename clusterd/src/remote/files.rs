@@ -118,7 +118,7 @@ pub(crate) struct Fetch<'a> {
 /// The bytes copied so far, and the time of the last report.
 struct Progress {
     finished_bytes: u64,
-    told_at: Instant,
+    reported_at: Instant,
 }
 
 impl Fetch<'_> {
@@ -141,7 +141,7 @@ impl Fetch<'_> {
         .ok_or(FetchError::Ended)?;
         let mut progress = Progress {
             finished_bytes: 0,
-            told_at: Instant::now(),
+            reported_at: Instant::now(),
         };
         for file in vm.files() {
             let volume = files_of(self.host, &state, file)?;
@@ -186,7 +186,7 @@ impl Fetch<'_> {
                     .await
                     .map_err(|_| FetchError::Ended)?;
             }
-            if progress.told_at.elapsed() >= PROGRESS_INTERVAL {
+            if progress.reported_at.elapsed() >= PROGRESS_INTERVAL {
                 let request = Request::Copied {
                     key: remote.key,
                     bytes: progress.finished_bytes + next.unwrap_or(size_bytes),
@@ -194,7 +194,7 @@ impl Fetch<'_> {
                 // A lost report is made up for by the next one.
                 let _ = client::exchange(self.dialer, &self.log.state(), &remote.cluster, &request)
                     .await;
-                progress.told_at = Instant::now();
+                progress.reported_at = Instant::now();
             }
         }
         Ok(())

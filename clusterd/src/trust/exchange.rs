@@ -68,13 +68,15 @@ enum IssueError {
 
 /// Issues a certificate if the key is the one on record for `node`.
 fn certify(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     state: &ClusterState,
     node: NodeId,
     (key, extra_names): (&PublicKey, &[String]),
     now_ms: u64,
 ) -> Result<Certified, IssueError> {
-    let issuing = keeper.signing(now_ms).ok_or(IssueError::NoIssuingKeyYet)?;
+    let issuing = cert_store
+        .signing(now_ms)
+        .ok_or(IssueError::NoIssuingKeyYet)?;
     let known = state.nodes.get(&node).ok_or(IssueError::UnknownNode)?;
     if known.key != Some(key.hash()) {
         return Err(IssueError::DifferentKey);
@@ -93,12 +95,12 @@ fn certify(
 /// Admits a node that presents a valid join token.
 pub async fn answer_join(
     log: &Log,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     clock: &Clock,
     request: JoinRequest,
     from: &str,
 ) -> JoinReply {
-    let let_in = let_in(log, keeper, clock, request, from).await;
+    let let_in = let_in(log, cert_store, clock, request, from).await;
     let_in.unwrap_or_else(|refused| JoinReply {
         refused: refused.to_string(),
         ..JoinReply::default()
@@ -107,7 +109,7 @@ pub async fn answer_join(
 
 async fn let_in(
     log: &Log,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     clock: &Clock,
     request: JoinRequest,
     from: &str,
@@ -115,7 +117,7 @@ async fn let_in(
     let name = Name::new(request.name)?;
     let key = PublicKey::parse(&request.public_key)?;
     // Check this first, so that the token is not spent by a node that cannot issue the certificate.
-    if keeper.issuing().is_none() {
+    if cert_store.issuing().is_none() {
         return Err(IssueError::NoIssuingKey);
     }
     let command = Command::JoinNode {
@@ -139,7 +141,7 @@ async fn let_in(
         .authority
         .as_ref()
         .ok_or(IssueError::NoAuthority)?;
-    let certified = certify(keeper, &state, node, (&key, &[]), clock.wall_ms())?;
+    let certified = certify(cert_store, &state, node, (&key, &[]), clock.wall_ms())?;
     Ok(JoinReply {
         node_id: node.0,
         cluster_id: log.cluster_id().to_owned(),
@@ -155,7 +157,7 @@ async fn let_in(
 
 /// Answers a node that asks for a new certificate.
 pub fn answer_renew(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     state: &ClusterState,
     now_ms: u64,
     request: &RenewRequest,
@@ -163,7 +165,7 @@ pub fn answer_renew(
     let key = PublicKey::parse(&request.public_key).map_err(IssueError::from);
     let certified = key.and_then(|key| {
         certify(
-            keeper,
+            cert_store,
             state,
             NodeId(request.node_id),
             (&key, &request.names),
@@ -184,7 +186,7 @@ pub fn answer_renew(
 
 /// Answers a voter that asks for the issuing key.
 pub fn answer_issuing_key(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     state: &ClusterState,
     request: &IssuingKeyRequest,
     caller: &Caller,
@@ -211,7 +213,7 @@ pub fn answer_issuing_key(
         );
         return refused("only voters hold the issuing key");
     }
-    match keeper.issuing() {
+    match cert_store.issuing() {
         Some(key) if key.issuing.generation == request.generation => IssuingKeyReply {
             key_der: key.key_der(),
             root_pem: key.root_pem().to_owned(),
@@ -229,12 +231,12 @@ pub fn answer_issuing_key(
 /// The error lists every member's refusal.
 pub async fn ask_to_join(
     dialer: &Dialer,
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     token: &JoinToken,
     advertise: &str,
 ) -> Result<(NodeId, NodeCertificates), String> {
     let root = token.root().map_err(|error| error.to_string())?;
-    let key = keeper.public_key().map_err(|error| error.to_string())?;
+    let key = cert_store.public_key().map_err(|error| error.to_string())?;
     let config = tls::client(Expect::Root(root), None).map_err(|error| error.to_string())?;
     let mut said = Vec::new();
     for address in &token.addresses {
@@ -284,7 +286,7 @@ fn joined(
     if reply.cluster_id != token.cluster {
         return Err(JoinReplyError::OtherCluster);
     }
-    let papers = NodeCertificates {
+    let certificates = NodeCertificates {
         cluster: reply.cluster_id,
         chain_pem: certificate.chain_pem,
         ends_at_ms: certificate.ends_at_ms,
@@ -292,7 +294,7 @@ fn joined(
         roots: reply.roots,
         foreign: Default::default(),
     };
-    Ok((NodeId(reply.node_id), papers))
+    Ok((NodeId(reply.node_id), certificates))
 }
 
 /// Returns the root cause, because connection errors have several uninformative wrappers.

@@ -195,26 +195,26 @@ async fn reconcile(context: &RenewalContext) -> Result<(), RenewalError> {
             Err(why) => key_fetch = Err(why),
         }
     }
-    let papers = context
+    let certificates = context
         .keeper
         .papers()
         .ok_or(RenewalError::NoCertificates)?;
     let now_ms = context.clock.wall_ms();
     let generation = match key_fetch {
-        Ok(()) => papers.generation,
+        Ok(()) => certificates.generation,
         // Renewing with the old key would not advance the generation.
         Err(_) => authority.issuing.generation,
     };
-    if is_due(papers.ends_at_ms, generation, authority, now_ms) {
+    if is_due(certificates.ends_at_ms, generation, authority, now_ms) {
         let certified = renew(context).await?;
         // A certificate from a signer with a wrong clock would lock this node out. One that is no newer is ignored.
         let from_now_ms = certified.ends_at_ms.saturating_sub(now_ms);
         if !validity_has_begun(certified.ends_at_ms, now_ms) || from_now_ms == 0 {
             return Err(RenewalError::WrongValidity);
         }
-        if certified.ends_at_ms > papers.ends_at_ms
-            || certified.generation > papers.generation
-            || !validity_has_begun(papers.ends_at_ms, now_ms)
+        if certified.ends_at_ms > certificates.ends_at_ms
+            || certified.generation > certificates.generation
+            || !validity_has_begun(certificates.ends_at_ms, now_ms)
         {
             context.keeper.renewed(certified)?;
             tracing::info!("renewed this node's certificate");

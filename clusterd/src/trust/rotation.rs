@@ -36,7 +36,7 @@ pub struct Prepared {
 ///
 /// If the current CA has expired, this node signs with the new key at once, which lets the cluster recover.
 pub fn prepare_rotation(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     node: NodeId,
     now_ms: u64,
     authority: &Authority,
@@ -53,7 +53,7 @@ pub fn prepare_rotation(
     if !new_root {
         let next = present.issue(generation, node, now_ms)?;
         let issuing = next.issuing.clone();
-        keeper.keep_next(&Arc::new(next))?;
+        cert_store.keep_next(&Arc::new(next))?;
         return Ok(Prepared {
             roots: authority.roots.clone(),
             issuing,
@@ -64,7 +64,7 @@ pub fn prepare_rotation(
     let new_recovery =
         RecoveryKey::new().map_err(crate::certificates::authority::AuthorityError::from)?;
     let root = RootKey::make(&new_recovery, now_ms)?;
-    keeper.keep_next(&Arc::new(root.issue(generation, node, now_ms)?))?;
+    cert_store.keep_next(&Arc::new(root.issue(generation, node, now_ms)?))?;
     Ok(Prepared {
         roots: vec![newest.clone(), root.root.clone()],
         issuing: authority.issuing.clone(),
@@ -74,23 +74,25 @@ pub fn prepare_rotation(
 }
 
 /// Reports this node's progress in a rotation.
-pub fn report(keeper: &CertificateStore) -> TrustReport {
+pub fn report(cert_store: &CertificateStore) -> TrustReport {
     TrustReport {
-        generation: keeper.papers().map_or(0, |papers| papers.generation),
-        newest_root: newest_root_believed(keeper),
+        generation: cert_store
+            .papers()
+            .map_or(0, |installed| installed.generation),
+        newest_root: newest_root_believed(cert_store),
     }
 }
 
 /// Returns the fingerprint of the newest trusted root.
-fn newest_root_believed(keeper: &CertificateStore) -> Option<Sha256> {
-    let papers = keeper.papers()?;
-    let certificates = proto::tls::certificates(papers.roots.last()?).ok()?;
+fn newest_root_believed(cert_store: &CertificateStore) -> Option<Sha256> {
+    let installed = cert_store.papers()?;
+    let certificates = proto::tls::certificates(installed.roots.last()?).ok()?;
     Some(Sha256(proto::tls::fingerprint(certificates.first()?)))
 }
 
 /// Returns the next step of a root rotation, if this node holds the key for it and the other nodes are ready.
 pub fn next_step(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     state: &ClusterState,
     reports: &Reports,
 ) -> Option<Command> {
@@ -106,7 +108,7 @@ pub fn next_step(
                 .is_some_and(|report| ready(&report.trust))
         })
     };
-    let next = keeper.next();
+    let next = cert_store.next();
     if let Some(next) = next
         && next.issuing.generation == authority.issuing.generation + 1
         && next.root_pem() == new.certificate_pem
@@ -120,7 +122,7 @@ pub fn next_step(
         });
     }
     // The old root may be retired only after every certificate chains to the new one.
-    let signs_under_new = keeper.issuing().is_some_and(|held| {
+    let signs_under_new = cert_store.issuing().is_some_and(|held| {
         held.issuing == authority.issuing && held.root_pem() == new.certificate_pem
     });
     let done = signs_under_new && all(&|trust| trust.generation == authority.issuing.generation);
@@ -134,7 +136,7 @@ pub fn next_step(
 /// The leader replaces the key after a third of its lifetime. If its CA has expired, the key from `clusterd
 /// recover-trust` replaces it as soon as there is a quorum.
 pub fn succession(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     node: NodeId,
     leads: bool,
     state: &ClusterState,
@@ -146,7 +148,7 @@ pub fn succession(
     let [root] = authority.roots.as_slice() else {
         return Ok(None);
     };
-    let held = keeper.issuing();
+    let held = cert_store.issuing();
     let Some(held) = held.filter(|held| held.issuing == authority.issuing) else {
         return Ok(None);
     };
@@ -155,14 +157,14 @@ pub fn succession(
             && next.root_pem() == root.certificate_pem
             && !next.has_ended(now_ms)
     };
-    let ready = keeper.next().filter(fits);
+    let ready = cert_store.next().filter(fits);
     let left_ms = held.issuing.ends_at_ms.saturating_sub(now_ms);
     let due = u128::from(left_ms) <= ISSUING_LIFE.as_millis() * 2 / 3;
     let next = match ready {
         Some(next) if held.has_ended(now_ms) || (leads && due) => next,
         None if leads && due && held.has_intermediate() && !held.has_ended(now_ms) => {
             let next = Arc::new(held.successor(node, now_ms)?);
-            keeper.keep_next(&next)?;
+            cert_store.keep_next(&next)?;
             next
         }
         _ => return Ok(None),
@@ -176,12 +178,12 @@ pub fn succession(
 
 /// Proposes [`next_step`], if there is one.
 pub(super) async fn advance(
-    keeper: &CertificateStore,
+    cert_store: &CertificateStore,
     log: &Log,
     state: &ClusterState,
     reports: &Reports,
 ) {
-    if let Some(command) = next_step(keeper, state, reports) {
+    if let Some(command) = next_step(cert_store, state, reports) {
         match log.propose_own(command).await {
             Ok((index, _)) => tracing::info!(entry = %index, "advanced the root CA rotation"),
             // Another node was faster, or the next pass will retry.

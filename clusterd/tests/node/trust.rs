@@ -46,11 +46,11 @@ impl Rig {
     /// Connects to node `number` with the given credentials, if any.
     fn stranger(&self, number: usize, credentials: Option<&Credentials>) -> Channel {
         let config = tls::client(Expect::Root(self.root()), credentials).unwrap();
-        let keeper = Authority::new()
+        let cert_store = Authority::new()
             .unwrap()
             .keeper(NodeId(77), NodeRole::Voter)
             .unwrap();
-        Dialer::new([127, 0, 0, 1].into(), keeper)
+        Dialer::new([127, 0, 0, 1].into(), cert_store)
             .with_config(&self.address(number).to_string(), config)
             .unwrap()
     }
@@ -514,13 +514,13 @@ async fn ca_rotation_keeps_all_leases() {
         let member = rig.handle(number).member().unwrap();
         eventually("the old root is gone everywhere", || {
             assert_eq!(expirations(), 0, "a lease ran out");
-            let papers = member.keeper.papers().unwrap();
+            let certificates = member.keeper.papers().unwrap();
             let state = member.state();
             let authority = state.trust.authority.as_ref().unwrap();
             authority.roots.len() == 1
                 && authority.roots[0].fingerprint != before.roots[0].fingerprint
-                && papers.roots.len() == 1
-                && papers.generation == generation + 1
+                && certificates.roots.len() == 1
+                && certificates.generation == generation + 1
         })
         .await;
     }

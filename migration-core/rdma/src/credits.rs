@@ -98,7 +98,7 @@ mod tests {
     struct World {
         sides: [Side; 2],
         /// The messages to each side: the credits, and whether there is data.
-        ways: [VecDeque<(u32, bool)>; 2],
+        in_transit: [VecDeque<(u32, bool)>; 2],
     }
 
     #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -118,13 +118,13 @@ mod tests {
             };
             World {
                 sides: [side(0), side(1)],
-                ways: Default::default(),
+                in_transit: Default::default(),
             }
         }
 
         fn send(&mut self, from: usize, contents: bool) {
             let credits = &mut self.sides[from].credits;
-            self.ways[1 - from].push_back((credits.grant(), contents));
+            self.in_transit[1 - from].push_back((credits.grant(), contents));
             credits.sent();
         }
 
@@ -144,7 +144,7 @@ mod tests {
         }
 
         fn arrive(&mut self, side: usize) -> bool {
-            let Some((count, contents)) = self.ways[side].pop_front() else {
+            let Some((count, contents)) = self.in_transit[side].pop_front() else {
                 return false;
             };
             let to = &mut self.sides[side];

@@ -141,15 +141,15 @@ fn empty_capabilities_are_omitted() {
     assert_eq!(payload(accepted(agreed)), VERSION_MAX.to_le_bytes());
 
     let answer = VERSION_MAX.to_le_bytes();
-    let wish = Offer {
+    let requested = Offer {
         capabilities: ours,
         required: Capabilities::NONE,
     };
-    let agreed = decode_accepted(&answer, wish).unwrap();
+    let agreed = decode_accepted(&answer, requested).unwrap();
     assert_eq!(agreed.capabilities, Capabilities::NONE);
     let need = Offer {
         required: Capabilities(0b0100),
-        ..wish
+        ..requested
     };
     let refused = decode_accepted(&answer, need).unwrap_err().to_string();
     assert!(refused.contains("lacks 2"), "{refused}");
@@ -213,8 +213,8 @@ fn largest_frames_fit_their_limits() {
 #[test]
 fn error_text_is_truncated_and_sanitized() {
     let reason = format!("{}é\u{1b}[2J", "x".repeat(REASON_BYTES_MAX - 1));
-    let told = decode_error(&payload(encode_error(&reason)));
-    assert_eq!(told, "x".repeat(REASON_BYTES_MAX - 1));
+    let decoded = decode_error(&payload(encode_error(&reason)));
+    assert_eq!(decoded, "x".repeat(REASON_BYTES_MAX - 1));
     assert_eq!(decode_error(b"a\x1b[2Jb\xff"), "a [2Jb\u{fffd}");
 }
 

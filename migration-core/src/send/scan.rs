@@ -256,12 +256,12 @@ mod tests {
             sent_at: Instant::now(),
         };
         assert!(scan.run().is_ok());
-        let (mut frames, mut told) = (0, 0);
+        let (mut frames, mut reported) = (0, 0);
         while let Ok(Outgoing::Frame { zero_pages, .. }) = sent.try_recv() {
             frames += 1;
-            told += zero_pages;
+            reported += zero_pages;
         }
-        assert_eq!(told, 640);
+        assert_eq!(reported, 640);
         frames
     }
 

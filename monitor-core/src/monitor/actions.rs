@@ -2,7 +2,7 @@
 //! repeated or delayed.
 
 use cluster_model::ids::Token;
-use cluster_model::replicated::state::Wish;
+use cluster_model::replicated::state::PowerAction;
 use migration_core::HostError;
 use proto::machine_file::MachineWishes;
 use tokio::io::DuplexStream;
@@ -33,8 +33,8 @@ impl Monitor {
     ) -> Result<(), ActionError> {
         self.check_call(token, Some(nonce), true)?;
         let _one_at_a_time = self.actions.lock().await;
-        let (heard, wishes) = (self.lock().actions_applied, wanted.wishes);
-        if wishes.since <= heard {
+        let (heard, requests) = (self.lock().actions_applied, wanted.wishes);
+        if requests.since <= heard {
             return Ok(());
         }
         self.require_running()?;
@@ -43,24 +43,26 @@ impl Monitor {
         self.lock().unapplied = attended
             .err()
             .map(|error| format!("the running VM differs from its definition: {error}"));
-        let pressed = wishes.one_shot_after(heard);
+        let pressed = requests.one_shot_after(heard);
         {
             let _operation = self.operation.lock().await;
             self.require_running()?;
-            self.set_standstill(PauseReason::Paused, wishes.paused)
+            self.set_standstill(PauseReason::Paused, requests.paused)
                 .await?;
-            if pressed == Some(Wish::Reset) {
+            if pressed == Some(PowerAction::Reset) {
                 // A requested reset does not indicate a reboot loop.
                 self.lock().rebooted_at.clear();
                 self.guest_reset(Phase::Running).await;
             }
         }
         let done = match pressed {
-            Some(Wish::Shutdown | Wish::Reboot) => self.machine.press_power_button().await,
+            Some(PowerAction::Shutdown | PowerAction::Reboot) => {
+                self.machine.press_power_button().await
+            }
             _ => Ok(()),
         };
         self.note_outcome(done);
-        self.lock().actions_applied = wishes.since;
+        self.lock().actions_applied = requests.since;
         self.notify();
         Ok(())
     }

@@ -147,8 +147,8 @@ impl Monitor {
             let nic = nic.ok_or_else(|| PlugError::Refused("no such device".into()))?;
             return hotplug.insert_nic(nic).map_err(PlugError::Refused);
         };
-        if let Some(ways) = &self.lock().ways {
-            disk.take_ways(ways);
+        if let Some(routes) = &self.lock().routes {
+            disk.take_ways(routes);
         }
         let inserted = hotplug.insert_disk(number, config, disk.clone());
         inserted.map_err(PlugError::Refused)?;

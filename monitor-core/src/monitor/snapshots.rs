@@ -180,7 +180,7 @@ impl Monitor {
         let operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), true)?;
         let has_taken = |before: SnapshotId| self.snapshots().iter().any(|id| *id >= before.0);
-        let ways = {
+        let routes = {
             let mut state = self.lock();
             if entry < state.disk_config_entry
                 || before.is_some_and(has_taken)
@@ -189,12 +189,12 @@ impl Monitor {
                 return Err(SnapshotError::Late);
             }
             state.disk_config_entry = entry;
-            state.ways.clone()
+            state.routes.clone()
         };
         for (index, older, retired) in resumed {
-            if let Some(ways) = &ways {
+            if let Some(routes) = &routes {
                 let files = retired.iter().chain([&older]);
-                files.for_each(|file| file.take_ways(ways));
+                files.for_each(|file| file.take_ways(routes));
             }
             disks[index].cow_disk().resume(older, retired);
         }
@@ -246,10 +246,10 @@ impl Monitor {
     async fn save_memory(&self, snapshot: &ActiveSnapshot, token: Token) -> Result<(), HostError> {
         let path = snapshot.files.get(self.machine.current_disks().len());
         let path = path.ok_or("no memory file was specified")?;
-        let ways = self.lock().ways.clone();
+        let routes = self.lock().routes.clone();
         let file = self
             .machine
-            .open_snapshot(0, path, token, ways.as_ref())
+            .open_snapshot(0, path, token, routes.as_ref())
             .await?;
         self.machine
             .gate()
@@ -330,8 +330,8 @@ impl Monitor {
             return Ok(());
         }
         // The storage routes may have changed since the files were opened.
-        if let Some(ways) = &self.lock().ways {
-            new.iter().flatten().for_each(|file| file.take_ways(ways));
+        if let Some(routes) = &self.lock().routes {
+            new.iter().flatten().for_each(|file| file.take_ways(routes));
         }
         match phase {
             // The VM has migrated here and does not run yet.
@@ -374,8 +374,10 @@ impl Monitor {
         path: &str,
         token: Token,
     ) -> Result<Arc<dyn Disk>, SnapshotError> {
-        let ways = self.lock().ways.clone();
-        let opened = self.machine.open_snapshot(disk, path, token, ways.as_ref());
+        let routes = self.lock().routes.clone();
+        let opened = self
+            .machine
+            .open_snapshot(disk, path, token, routes.as_ref());
         opened.await.map_err(|source| SnapshotError::Open {
             path: path.to_owned(),
             source,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::{LogIndex, VmId};
-use cluster_model::replicated::state::{OnEnd, OneShotPowerAction, Wish};
+use cluster_model::replicated::state::{OnEnd, OneShotPowerAction, PowerAction};
 use host_util::testing::PATIENCE;
 use proto::machine_file::MachineWishes;
 
@@ -243,13 +243,13 @@ async fn on_reboot_stop_keeps_the_vm_off() {
     monitor.end().await;
 }
 
-fn wish(wish: Wish, entry: u64) -> MachineWishes {
+fn requests(action: PowerAction, entry: u64) -> MachineWishes {
     let mut wanted = MachineWishes::default();
     let entry = LogIndex(entry);
     wanted.wishes.since = entry;
-    wanted.wishes.paused = wish == Wish::Pause;
-    wanted.wishes.pressed = (wish == Wish::Reset).then_some(OneShotPowerAction {
-        wish,
+    wanted.wishes.paused = action == PowerAction::Pause;
+    wanted.wishes.pressed = (action == PowerAction::Reset).then_some(OneShotPowerAction {
+        wish: action,
         entry,
         at_ms: 0,
     });
@@ -263,8 +263,12 @@ async fn tell(monitor: &Monitor, wanted: MachineWishes) -> Result<(), ActionErro
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_or_late_actions_apply_once() {
     let (monitor, machine) = running().await;
-    for (what, entry) in [(Wish::Reset, 5), (Wish::Reset, 5), (Wish::Pause, 4)] {
-        tell(&monitor, wish(what, entry)).await.expect("heard");
+    for (what, entry) in [
+        (PowerAction::Reset, 5),
+        (PowerAction::Reset, 5),
+        (PowerAction::Pause, 4),
+    ] {
+        tell(&monitor, requests(what, entry)).await.expect("heard");
     }
     assert_eq!((monitor.status().reboots, runs(&machine)), (1, true));
 }
@@ -276,22 +280,32 @@ async fn an_unapplied_change_is_reported_until_it_applies() {
     // A memory snapshot ends like this.
     monitor.note_outcome(Ok(()));
     assert_eq!(monitor.status().could_not, "no bridge");
-    tell(&monitor, wish(Wish::Resume, 5)).await.expect("heard");
+    tell(&monitor, requests(PowerAction::Resume, 5))
+        .await
+        .expect("heard");
     assert_eq!(monitor.status().could_not, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pause_and_freeze_are_independent() {
     let (monitor, machine) = running().await;
-    tell(&monitor, wish(Wish::Pause, 1)).await.expect("heard");
+    tell(&monitor, requests(PowerAction::Pause, 1))
+        .await
+        .expect("heard");
     expire(&monitor);
     until(&monitor, Phase::Frozen).await;
-    assert!(tell(&monitor, wish(Wish::Resume, 2)).await.is_err());
+    assert!(
+        tell(&monitor, requests(PowerAction::Resume, 2))
+            .await
+            .is_err()
+    );
     monitor
         .run(&permit(&monitor, TOKEN.0))
         .await
         .expect("a permit");
     assert!(!machine.guest.runs.load(Ordering::SeqCst));
-    tell(&monitor, wish(Wish::Resume, 2)).await.expect("heard");
+    tell(&monitor, requests(PowerAction::Resume, 2))
+        .await
+        .expect("heard");
     assert!(runs(&machine));
 }

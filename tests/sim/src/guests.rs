@@ -218,7 +218,7 @@ impl World {
                 let refused = older(monitor, token)
                     .or_else(|| (!runs).then(|| "it is not running under that".to_owned()));
                 if refused.is_none() {
-                    monitor.wishes = monitor.wishes.max(since);
+                    monitor.actions_applied = monitor.actions_applied.max(since);
                 }
                 refused
             }

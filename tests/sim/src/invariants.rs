@@ -264,13 +264,13 @@ pub fn looked(world: &mut World, node: usize) {
 pub fn planned<'a>(
     world: &mut World,
     state: &ClusterState,
-    told: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
+    volumes_down: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
     planned: impl Iterator<Item = &'a Command> + Clone,
 ) {
     for command in planned.clone() {
-        failure_tolerance::planned(world, state, told, command);
+        failure_tolerance::planned(world, state, volumes_down, command);
     }
-    storm::check(world, state, told, planned);
+    storm::check(world, state, volumes_down, planned);
 }
 
 /// Checks a monitor that its node is about to end because of the log.

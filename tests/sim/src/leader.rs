@@ -63,11 +63,15 @@ impl World {
         }));
         if now >= daemon.planned_at {
             daemon.planned_at = now + 400 * MS;
-            let told = daemon.volumes_down.clone();
+            let volumes_down = daemon.volumes_down.clone();
             let served = daemon.served.clone();
             let aborts = daemon.supervisor.aborts(&state, wall_ms, clock / MS);
             let nothing = BTreeMap::new();
-            let mut observed = observed(&state, if unheard { &nothing } else { &told }, &served);
+            let mut observed = observed(
+                &state,
+                if unheard { &nothing } else { &volumes_down },
+                &served,
+            );
             observed.at_ms = wall_ms;
             let mut leave = daemon.paths.look(&state, &observed, clock / MS);
             let changes = daemon.redirects.look(&state, &observed, clock / MS);
@@ -85,7 +89,7 @@ impl World {
             planned.extend(leave.into_iter().map(|command| ("paths", command)));
             planned.extend(aborts.into_iter().map(|command| ("supervision", command)));
             let commands = planned.iter().map(|(_, command)| command);
-            invariants::planned(self, &state, &told, commands);
+            invariants::planned(self, &state, &volumes_down, commands);
             due.extend(planned.into_iter().map(|(controller, command)| {
                 let id = decision::request_id(controller, &command, &state);
                 (id, command)

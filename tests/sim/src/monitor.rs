@@ -155,7 +155,7 @@ pub struct Monitor {
     /// The snapshots that the monitor maintains.
     pub snapshots: Vec<SnapshotId>,
     /// The last entry whose power actions were executed.
-    pub wishes: LogIndex,
+    pub actions_applied: LogIndex,
     /// Whether the daemon requested a stop.
     pub stop_asked: bool,
     /// Whether the guest stopped with outstanding writes.
@@ -197,7 +197,7 @@ impl Monitor {
             rekeying: None,
             in_doubt: false,
             snapshots: Vec::new(),
-            wishes: LogIndex::default(),
+            actions_applied: LogIndex::default(),
             stop_asked: false,
             undrained: false,
             paused_until: 0,
@@ -289,7 +289,7 @@ impl Monitor {
             to_restart: false,
             snapshots: self.snapshots.clone(),
             attends: MonitorActivity {
-                wishes: Some(self.wishes),
+                wishes: Some(self.actions_applied),
                 resumes_snapshots: true,
                 follows_snapshot_layouts: true,
                 ..MonitorActivity::default()

@@ -193,7 +193,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--serve").arg(folder);
     let (_server, ours) = connect(&mut command, &folder.join("nbd.sock")).await?;
-    let mut ways = vec![("direct", direct), ("nbd", AccessPath::Nbd(ours))];
+    let mut access_paths = vec![("direct", direct), ("nbd", AccessPath::Nbd(ours))];
     let socket = folder.join("qemu.sock");
     let mut command = Command::new("qemu-nbd");
     command.args([
@@ -207,7 +207,7 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let qemu = connect(&mut command, &socket).await;
     let _theirs = match qemu {
         Ok((server, disk)) => {
-            ways.push(("qemu-nbd", AccessPath::Nbd(disk)));
+            access_paths.push(("qemu-nbd", AccessPath::Nbd(disk)));
             Some(server)
         }
         Err(error) => {
@@ -216,17 +216,18 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
         }
     };
 
-    let mut rates = vec![[const { Vec::new() }; KINDS.len()]; ways.len()];
+    let mut rates = vec![[const { Vec::new() }; KINDS.len()]; access_paths.len()];
     for round in 0..args.rounds {
         for (number, kind) in KINDS.into_iter().enumerate() {
             let count = match kind.bytes {
                 LARGE => args.mib,
                 _ => args.requests,
             };
-            for turn in 0..ways.len() {
+            for turn in 0..access_paths.len() {
                 // Rotate the order in each round.
-                let way = (turn + round) % ways.len();
-                rates[way][number].push(ways[way].1.rate(&file, kind, count).await?);
+                let path_index = (turn + round) % access_paths.len();
+                rates[path_index][number]
+                    .push(access_paths[path_index].1.rate(&file, kind, count).await?);
             }
         }
         eprintln!("round {} of {}", round + 1, args.rounds);
@@ -234,10 +235,10 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
     let mut result = figures::Result::new("nbd");
     for (number, kind) in KINDS.into_iter().enumerate() {
         let unit = if kind.bytes == LARGE { "MiB/s" } else { "IOPS" };
-        let median = |way: usize| percentile(&rates[way][number], 0.5);
-        for (way, (name, _)) in ways.iter().enumerate().skip(1) {
+        let median = |path_index: usize| percentile(&rates[path_index][number], 0.5);
+        for (path_index, (name, _)) in access_paths.iter().enumerate().skip(1) {
             let name = format!("{name}_{}", kind.name);
-            result.add_beside(&name, median(way), unit, "direct", median(0));
+            result.add_beside(&name, median(path_index), unit, "direct", median(0));
         }
     }
     result.print(args.json);

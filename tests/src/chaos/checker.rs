@@ -83,10 +83,10 @@ impl Checker {
             *known = vm.token;
             self.check_witness(&world.cluster.witness_path(&vm.name))?;
             for disk in &vm.disks {
-                let (group, told) = (group_of(world, disk).await?, Token(disk.token).gid());
+                let (group, expected) = (group_of(world, disk).await?, Token(disk.token).gid());
                 ensure!(
-                    group == told,
-                    "{} belongs to group {group}, by the log to {told} (token {})",
+                    group == expected,
+                    "{} belongs to group {group}, by the log to {expected} (token {})",
                     disk.path,
                     disk.token
                 );

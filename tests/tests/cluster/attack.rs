@@ -192,9 +192,9 @@ async fn stolen_disk_is_useless_after_node_removal() -> anyhow::Result<()> {
     let at = cluster.local.index_of("n3")?;
     let folder = cluster.local.nodes[at].folder.join("trust");
     let key = std::fs::read_to_string(folder.join("node.key"))?;
-    let papers: serde_json::Value =
+    let certificates: serde_json::Value =
         serde_json::from_slice(&std::fs::read(folder.join("papers.json"))?)?;
-    let chain = papers["chain_pem"].as_str().context("a chain")?;
+    let chain = certificates["chain_pem"].as_str().context("a chain")?;
     let credentials = Credentials::from_pem(chain, &key)?;
     let thief = credentials.identity()?.node;
     let root = cluster.local.token()?.root()?;

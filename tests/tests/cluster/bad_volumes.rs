@@ -237,12 +237,16 @@ async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyh
         Ok(why.contains("small is full").then_some(()))
     })
     .await?;
-    let told = cluster.vm("writer").await?.guest.context("no guest")?;
-    ensure!(told.errors == 0, "the guest saw an error: {}", told.error);
+    let earlier = cluster.vm("writer").await?.guest.context("no guest")?;
+    ensure!(
+        earlier.errors == 0,
+        "the guest saw an error: {}",
+        earlier.error
+    );
     server.make_room()?;
     let guest = cluster.wait_progress("writer").await?;
     ensure!(
-        guest.flushed > told.flushed && guest.found_at_boot == 0,
+        guest.flushed > earlier.flushed && guest.found_at_boot == 0,
         "{guest:?}"
     );
     // A disk on a full volume can still be claimed for a new token, and keeps its flushed blocks.

@@ -148,10 +148,10 @@ async fn dry_run_explains_and_run_migrates_live() -> anyhow::Result<()> {
             && !printed.contains("queued"),
         "{printed}"
     );
-    let told = status(&cluster).await?;
+    let reported = status(&cluster).await?;
     ensure!(
-        told.automatic && told.level == "low" && !told.moves.is_empty(),
-        "{told:?}"
+        reported.automatic && reported.level == "low" && !reported.moves.is_empty(),
+        "{reported:?}"
     );
     ensure!(
         migrations(&cluster).await?.is_empty() && on_the_hot_node(&cluster).await?.len() == 3,

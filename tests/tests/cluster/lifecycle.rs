@@ -226,11 +226,11 @@ async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
     let mut acknowledged = BTreeSet::new();
     for round in 0..3 {
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let (reply_sender, mut replies) = tokio::sync::mpsc::unbounded_channel();
         let mut clients = tokio::task::JoinSet::new();
         for at in 0..cluster.local.nodes.len() {
             let mut api = cluster.local.connect(at).await?;
-            let tell = tell.clone();
+            let reply_sender = reply_sender.clone();
             clients.spawn(async move {
                 for number in 0.. {
                     let name = format!("vm-{round}-{at}-{number}");
@@ -240,22 +240,23 @@ async fn acknowledged_writes_survive_daemon_kills() -> anyhow::Result<()> {
                         spec: serde_json::from_str(SPEC).ok(),
                         start: false,
                     };
-                    if api.api.vm_create(request).await.is_err() || tell.send(name).is_err() {
+                    if api.api.vm_create(request).await.is_err() || reply_sender.send(name).is_err()
+                    {
                         return;
                     }
                 }
             });
         }
-        drop(tell);
+        drop(reply_sender);
         for _ in 0..20 + 7 * round {
-            acknowledged.insert(told.recv().await.context("somebody is answered")?);
+            acknowledged.insert(replies.recv().await.context("somebody is answered")?);
         }
         for at in 0..cluster.local.nodes.len() {
             cluster.local.kill_clusterd(at);
         }
         clients.shutdown().await;
         // Replies that were in flight count too.
-        while let Some(name) = told.recv().await {
+        while let Some(name) = replies.recv().await {
             acknowledged.insert(name);
         }
         for at in 0..cluster.local.nodes.len() {

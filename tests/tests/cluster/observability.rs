@@ -138,16 +138,16 @@ async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
             &format!("clusterd_migration_blackout_seconds_sum{{part=\"{part}\"}}"),
         )
     };
-    let told = end.blackout_us as f64 / 1e6;
+    let reported = end.blackout_us as f64 / 1e6;
     ensure!(
-        (blackout("all") - told).abs() < 1e-6,
-        "{} s measured, {told} s reported",
+        (blackout("all") - reported).abs() < 1e-6,
+        "{} s measured, {reported} s reported",
         blackout("all")
     );
     let parts: f64 = end.parts.iter().map(|part| blackout(&part.name)).sum();
     ensure!(
-        (parts - told).abs() < 1e-5,
-        "the parts add up to {parts} s of {told} s"
+        (parts - reported).abs() < 1e-5,
+        "the parts add up to {parts} s of {reported} s"
     );
     for node in [&vm.node, &to] {
         ensure!(moved(node, "clusterd_lease_epoch") > 0.5);
@@ -159,15 +159,15 @@ async fn metrics_reflect_a_migration() -> anyhow::Result<()> {
     // Only a VM's owner exports its series, with exactly one phase.
     wait_until("the machine's series to follow it", async || {
         let all = of_all(&cluster).await?;
-        let told = |node: &str| -> f64 {
+        let gauge = |node: &str| -> f64 {
             all[node]
                 .iter()
                 .filter(|(series, _)| series.starts_with("clusterd_vm_info{"))
                 .map(|(_, value)| value)
                 .sum()
         };
-        let gone = told(&vm.node) < 0.5;
-        Ok((gone && (told(&to) - 1.0).abs() < 0.5).then_some(()))
+        let gone = gauge(&vm.node) < 0.5;
+        Ok((gone && (gauge(&to) - 1.0).abs() < 0.5).then_some(()))
     })
     .await
 }

@@ -101,7 +101,7 @@ async fn unfenced_failover_waits_for_power_off() -> anyhow::Result<()> {
     ensure!(early.refuses_with(&["is not lost"]), "{early:?}");
     let at = cluster.local.index_of(&host)?;
     cluster.local.kill_node(at);
-    let told = wait_until("word that the host is not known to be off", async || {
+    let reported = wait_until("word that the host is not known to be off", async || {
         let events = cluster.events().await?;
         let mut of_kind = events
             .into_iter()
@@ -110,7 +110,7 @@ async fn unfenced_failover_waits_for_power_off() -> anyhow::Result<()> {
     })
     .await?;
     let why = "no answer from the power switch";
-    ensure!(told.detail.contains(why), "{}", told.detail);
+    ensure!(reported.detail.contains(why), "{}", reported.detail);
     let waits = cluster.vm("db").await?;
     ensure!(waits.node == host || waits.node.is_empty(), "{waits:?}");
     let reason = cluster.ctl(&["vm", "show", "db"]).await?.ended(0)?.out;

@@ -64,13 +64,13 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
             .await
     };
 
-    let told = import("good.ova", "--dry-run").await?.ended(0)?;
+    let dry_run = import("good.ova", "--dry-run").await?.ended(0)?;
     for line in [
         "kept     disk a: a.vmdk, sata\n",
         "changed  disk a moves from lsilogic",
         "dropped  Floppy",
     ] {
-        ensure!(told.out.contains(line), "{told:?}");
+        ensure!(dry_run.out.contains(line), "{dry_run:?}");
     }
     for (name, words) in [
         ("changed.ova", "c.gz: the checksum"),

@@ -287,8 +287,8 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
     .await?;
     let used = clusterd::check::host::disk_permille(&folder);
     ensure!(used >= 900, "{used}");
-    let told = alert(&cluster, "disk-full").await?;
-    ensure!(told.contains(&others[0]), "{told}");
+    let message = alert(&cluster, "disk-full").await?;
+    ensure!(message.contains(&others[0]), "{message}");
     drop(filling);
     std::fs::remove_file(&fill)?;
     wait_until("the alert to end", async || {

@@ -106,9 +106,9 @@ async fn back_up(
     let before = cluster.witness(vm)?;
     let to = folder.display().to_string();
     let backup = ["-o", "json", "vm", "backup", vm, "--to", &to];
-    let told = cluster.ctl(&backup).await?.ended(0)?.json()?;
+    let manifest = cluster.ctl(&backup).await?.ended(0)?.json()?;
     let later = flushes(cluster, vm, cluster.witness(vm)? + FURTHER).await?;
-    let file = told["disks"][0]["file"].as_str().context("a file")?;
+    let file = manifest["disks"][0]["file"].as_str().context("a file")?;
     let (image, raw) = (folder.join(file), folder.join("raw"));
     if std::process::Command::new("qemu-img")
         .arg("--version")
@@ -116,7 +116,7 @@ async fn back_up(
         .is_err()
     {
         host_util::skip!("what a backup holds", "there is no qemu-img");
-        return Ok(told);
+        return Ok(manifest);
     }
     let checked = run("qemu-img", &[Path::new("check"), Path::new("-q"), &image]);
     ensure!(checked.is_ok(), "{checked:?}");
@@ -129,7 +129,7 @@ async fn back_up(
         newest < later,
         "{newest} was written after the backup's moment"
     );
-    Ok(told)
+    Ok(manifest)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

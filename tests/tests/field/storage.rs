@@ -28,8 +28,8 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     deleted?.ended(0)?;
     wait_until("the end of the deleted machine's disk", async || {
         let events = cluster.events().await?;
-        let told = events.iter().any(|event| event.kind == "file.deleted");
-        Ok((told && files(&cluster)?.len() == 1).then_some(()))
+        let is_logged = events.iter().any(|event| event.kind == "file.deleted");
+        Ok((is_logged && files(&cluster)?.len() == 1).then_some(()))
     })
     .await?;
     cluster.create(&TestVm::small("gone")).await?;
@@ -70,12 +70,15 @@ async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
     let before = token_last().await?;
     signal_nfs(&cluster, Signal::SIGSTOP)?;
     let stopped = tokio::time::Instant::now();
-    let told = alert(&cluster, "volume-silent").await;
+    let message = alert(&cluster, "volume-silent").await;
     // Exceed the RPC timeout of 15 s, so that connections are dropped with writes in flight.
     tokio::time::sleep_until(stopped + Duration::from_secs(22)).await;
     signal_nfs(&cluster, Signal::SIGCONT)?;
-    let told = told?;
-    ensure!(told.contains("vol-a") && told.contains("nfs://"), "{told}");
+    let message = message?;
+    ensure!(
+        message.contains("vol-a") && message.contains("nfs://"),
+        "{message}"
+    );
     for name in names {
         let guest = cluster.wait_progress(name).await?;
         ensure!(guest.found_at_boot == 0, "{name} was booted again");
@@ -170,10 +173,10 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
         says("small is full").await
     })
     .await?;
-    let told = alert(&cluster, "storage-refuses").await?;
+    let message = alert(&cluster, "storage-refuses").await?;
     ensure!(
-        told.contains("small is full") && told.contains("waiting: q"),
-        "{told}"
+        message.contains("small is full") && message.contains("waiting: q"),
+        "{message}"
     );
     let waits = cluster.vm("q").await?;
     let to = if waits.node == "n1" { "n2" } else { "n1" };

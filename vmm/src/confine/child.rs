@@ -148,8 +148,8 @@ impl Launch {
         // The child writes only this line before it is released, so buffering loses nothing.
         let mut line = String::new();
         io::BufRead::read_line(&mut io::BufReader::new(&socket), &mut line)?;
-        let told = serde_json::from_str(&line);
-        let mut measures: Vec<Measure> = told.map_err(|_| io::Error::other(line.trim()))?;
+        let parsed = serde_json::from_str(&line);
+        let mut measures: Vec<Measure> = parsed.map_err(|_| io::Error::other(line.trim()))?;
         for measure in &mut measures {
             measure.name = format!("{name}: {}", measure.name);
         }
@@ -167,8 +167,8 @@ impl Launch {
     /// If this process was started as a child, executes its program and returns only on failure. `main` calls this
     /// first.
     pub fn become_it() -> Option<io::Error> {
-        let told = std::env::var(VARIABLE).ok()?;
-        let launch = serde_json::from_str(&told).map_err(io::Error::from);
+        let json = std::env::var(VARIABLE).ok()?;
+        let launch = serde_json::from_str(&json).map_err(io::Error::from);
         launch.and_then(Launch::execute).err()
     }
 

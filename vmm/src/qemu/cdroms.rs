@@ -43,9 +43,9 @@ impl Cdroms {
         }
     }
 
-    pub fn take_ways(&self, ways: &StorageRoutes) {
+    pub fn take_ways(&self, routes: &StorageRoutes) {
         for medium in self.media.locked().iter().flatten() {
-            medium.disk.take_ways(ways);
+            medium.disk.take_ways(routes);
         }
     }
 

@@ -170,7 +170,7 @@ impl QemuGuest {
         last_lines: impl Fn() -> Option<String> + Send + 'static,
     ) -> Result<Arc<QemuGuest>, QmpError> {
         let known = Arc::<OnceLock<Weak<QemuGuest>>>::default();
-        let (reader, told) = (known.clone(), reporter.clone());
+        let (reader, exit_reporter) = (known.clone(), reporter.clone());
         let qmp = Qmp::start_with_ages(socket, GREETING_TIMEOUT, move |message, age| {
             match (message, reader.get().and_then(Weak::upgrade)) {
                 (QmpMessage::Event(name, data), Some(guest)) => {
@@ -185,7 +185,7 @@ impl QemuGuest {
                             .migration
                             .send_modify(|migration| migration.status = "failed".into());
                     }
-                    told.fail(format!("QEMU has exited: {}", last_lines().unwrap_or(why)));
+                    exit_reporter.fail(format!("QEMU has exited: {}", last_lines().unwrap_or(why)));
                 }
             }
         })?;
@@ -471,7 +471,7 @@ impl Guest for QemuGuest {
         self.clock_latch.close(&self.qmp);
         self.links().set_running(true);
         self.resumed_ns.store(0, Ordering::SeqCst);
-        let told = {
+        let sent = {
             let mut permitted = self.permitted();
             let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
             thawed.and_then(|()| {
@@ -481,7 +481,7 @@ impl Guest for QemuGuest {
             })
         };
         // Wait only briefly, because the locked gate cannot enforce its deadline. A slow QEMU may still resume later.
-        match told.map(|pending| pending.answer(GATE_TIMEOUT)) {
+        match sent.map(|pending| pending.answer(GATE_TIMEOUT)) {
             Ok(Ok(_)) => {}
             Ok(Err(error @ QmpError::Silent { .. })) => {
                 tracing::info!(%error, "QEMU is slow to resume the guest")

@@ -74,7 +74,7 @@ async fn open(
             .map(|it| it.passphrase())
             .unwrap_or_default(),
     };
-    let (mut connection, mut has_told) = (c.connect().await?, false);
+    let (mut connection, mut has_printed) = (c.connect().await?, false);
     loop {
         // The server waits before it answers that the session is not ready.
         let reply = connection.backup_files.backup_files_open(request.clone());
@@ -82,7 +82,7 @@ async fn open(
         if session.ready {
             return Ok((connection, session));
         }
-        if !std::mem::replace(&mut has_told, true) {
+        if !std::mem::replace(&mut has_printed, true) {
             eprintln!("waiting for the temporary VM that reads the backup");
         }
     }

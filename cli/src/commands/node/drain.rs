@@ -279,7 +279,7 @@ pub async fn watch_drain(
         .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
     bar.set_prefix(node.to_owned());
-    let mut told = BTreeSet::new();
+    let mut printed = BTreeSet::new();
     let mut attempts: BTreeMap<String, String> = BTreeMap::new();
     let mut waiting: BTreeMap<String, Instant> = BTreeMap::new();
     let mut ended: Option<Instant> = None;
@@ -312,7 +312,7 @@ pub async fn watch_drain(
                 }
             }
             for migration in status.moving.iter().filter(|_| !interactive) {
-                if told.insert(migration.id.clone()) && !output::is_brief() {
+                if printed.insert(migration.id.clone()) && !output::is_brief() {
                     eprintln!(
                         "{node} draining: {} of {} moved, {} → {}",
                         status.gone, status.machines, migration.vm, migration.to
@@ -323,7 +323,7 @@ pub async fn watch_drain(
             for wait in limited_waits(&status) {
                 let key = format!("{}: {}", wait.subject, wait.why);
                 let since = waiting.remove(&key).unwrap_or_else(Instant::now);
-                if since.elapsed() > BRIEF_WAIT && told.insert(key.clone()) {
+                if since.elapsed() > BRIEF_WAIT && printed.insert(key.clone()) {
                     let text = user_text::escape::lines(&wait_text(wait));
                     bar.suspend(|| eprintln!("{node} draining: {text}"));
                 }
@@ -333,8 +333,8 @@ pub async fn watch_drain(
             if status.state() != DrainState::Draining {
                 // A migration's measurements arrive shortly after it ends.
                 let ended = *ended.get_or_insert_with(Instant::now);
-                let told = status.gone <= status.shut_down || status.longest_blackout_us > 0;
-                if told || ended.elapsed() > SUMMARY_TIMEOUT {
+                let has_summary = status.gone <= status.shut_down || status.longest_blackout_us > 0;
+                if has_summary || ended.elapsed() > SUMMARY_TIMEOUT {
                     return Ok(status);
                 }
             }

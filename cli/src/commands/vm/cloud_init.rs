@@ -239,12 +239,12 @@ mod tests {
             dns: vec![[9, 9, 9, 9].into()],
             ..CloudInitArgs::default()
         };
-        let told = args("10.0.0.5/24").build(&[nic()]).unwrap().unwrap();
-        let network: Value = serde_json::from_str(&told.network_config).unwrap();
+        let cloud_init = args("10.0.0.5/24").build(&[nic()]).unwrap().unwrap();
+        let network: Value = serde_json::from_str(&cloud_init.network_config).unwrap();
         let card = &network["ethernets"]["first"];
         assert_eq!(card["match"]["macaddress"], "52:54:00:00:00:07");
         assert_eq!(card["routes"][0]["via"], "10.0.0.1");
-        assert!(told.user_data.starts_with("#cloud-config"));
+        assert!(cloud_init.user_data.starts_with("#cloud-config"));
         for bad in ["10.0.0.5", "10.0.0.5/33", "here/24"] {
             assert!(args(bad).build(&[nic()]).is_err(), "{bad}");
         }

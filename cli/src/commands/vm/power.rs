@@ -14,15 +14,15 @@ use crate::{Context, operations};
 pub(super) async fn run(
     c: &Context,
     name: &str,
-    wish: Wish,
+    action: Wish,
     force: bool,
 ) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = find(&mut connection, name).await?;
-    if wish == Wish::Shutdown && before.state() == VmState::Stopped {
+    if action == Wish::Shutdown && before.state() == VmState::Stopped {
         return c.print(&before, format!("✔ {name} is stopped"));
     }
-    if wish == Wish::Shutdown {
+    if action == Wish::Shutdown {
         if operations::are_available(&mut connection).await? {
             return shut_down_on_server(c, &mut connection, name, force).await;
         }
@@ -31,7 +31,7 @@ pub(super) async fn run(
     let request = VmWishRequest {
         change: c.change(),
         name: name.to_owned(),
-        wish: wish.into(),
+        wish: action.into(),
     };
     let asked = connection.api.vm_wish(request).await?.into_inner().vm;
     if c.no_wait {
@@ -40,7 +40,7 @@ pub(super) async fn run(
             format!("sent the request to {name}; see: clusterctl vm show {name}"),
         );
     }
-    let (vm, words) = match wish {
+    let (vm, words) = match action {
         Wish::Pause => (
             await_power_action(c, &mut connection, name).await?,
             "is paused; to continue: clusterctl vm resume",
@@ -54,14 +54,14 @@ pub(super) async fn run(
         ),
         Wish::Shutdown => shutdown::wait(c, &mut connection, name, &before, force).await?,
         Wish::Reboot => {
-            shut_down(c, &mut connection, &before, wish).await?;
+            shut_down(c, &mut connection, &before, action).await?;
             (
                 wait_for(&mut connection, name, VmState::Running, c.timeout).await?,
                 "was shut down and restarted",
             )
         }
     };
-    if wish == Wish::Reboot && vm.next.is_some() {
+    if action == Wish::Reboot && vm.next.is_some() {
         eprintln!("changes are still pending; see: clusterctl why vm/{name}");
     }
     c.print(&vm, format!("✔ {name} {words}"))

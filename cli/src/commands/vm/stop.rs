@@ -72,11 +72,11 @@ pub(crate) async fn shut_down(
     c: &Context,
     connection: &mut Connection,
     before: &VmView,
-    wish: Wish,
+    action: Wish,
 ) -> Result<VmView, CliError> {
     let name = &before.name;
     eprintln!("asked the guest of {name} to shut down");
-    let is_gone = |vm: &VmView| match wish {
+    let is_gone = |vm: &VmView| match action {
         // Require the stopped state, because a VM that crashes meanwhile is restarted.
         Wish::Shutdown => vm.state() == VmState::Stopped,
         _ => vm.node.is_empty() || vm.started > before.started,

@@ -59,9 +59,9 @@ impl CredentialArgs {
             return Ok(None);
         } else if user_text::volume::url(url).starts_with("smb:") {
             credentials.password = std::env::var(PASSWORD).or_else(|_| {
-                let other_ways =
+                let alternatives =
                     "--password-file FILE, or BATON_STORAGE_PASSWORD in the environment";
-                prompt::password("password (not shown)", other_ways)
+                prompt::password("password (not shown)", alternatives)
             })?;
         }
         Ok(Some(credentials))

@@ -308,12 +308,12 @@ fn learner_proposes_only_its_own_changes() {
                 "{command:?}"
             );
         }
-        let wish = Envelope {
+        let request = Envelope {
             actor: "node/l1".into(),
             asked: Some(AuditContext::default()),
             ..scene.world.envelope(command.clone())
         };
-        assert!(scene.world.state.may_propose(me, None, &wish).is_err());
+        assert!(scene.world.state.may_propose(me, None, &request).is_err());
     }
     for command in scene.about(1) {
         // Any node may add a note under its own name, or report on a volume that it reaches.
@@ -429,22 +429,22 @@ fn denial_explains_the_requirement() {
         vm,
         keep_disks: false,
     };
-    let told = |actor: &str, who: Option<&CallerIdentity>| {
+    let denial = |actor: &str, who: Option<&CallerIdentity>| {
         scene.hands(me, actor, who, &command).expect_err("refused")
     };
-    let text = told("node/l1", None).to_string();
+    let text = denial("node/l1", None).to_string();
     assert!(
         text.starts_with("l1 is a learner and may not change vm/"),
         "{text}"
     );
     assert!(matches!(
-        told("ann", Some(&bearer(Role::Viewer, &[]))),
+        denial("ann", Some(&bearer(Role::Viewer, &[]))),
         ProposalDenied::Denied(Denied {
             needs: Needs::Role(Role::Operator),
             ..
         })
     ));
-    let other = told("bob", Some(&bearer(Role::Operator, &[])));
+    let other = denial("bob", Some(&bearer(Role::Operator, &[])));
     assert_eq!(
         other,
         ProposalDenied::OtherActor {

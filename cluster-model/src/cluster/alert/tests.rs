@@ -57,8 +57,8 @@ fn volume_alert_lasts_until_a_node_reaches_it() {
     let one = heard(&[(1, false), (2, true), (3, true)]);
     assert_eq!(look(&mut world, &one, 0), ["path-lost"]);
     assert_eq!(look(&mut world, &heard(&[(1, true)]), 0), [""; 0]);
-    let told: Vec<&str> = world.state.events.iter().map(|e| e.kind.as_str()).collect();
-    assert!(told.ends_with(&["alert.over"]), "{told:?}");
+    let kinds: Vec<&str> = world.state.events.iter().map(|e| e.kind.as_str()).collect();
+    assert!(kinds.ends_with(&["alert.over"]), "{kinds:?}");
     assert!(world.vm(vm).held.is_none());
 }
 
@@ -161,7 +161,7 @@ fn token_alert_ends_at_expiry() {
             expires_at_ms: made_ms + days * DAY_MS,
         });
     }
-    let told = |world: &mut World, day: u64| {
+    let expiring = |world: &mut World, day: u64| {
         look(world, &Observed::default(), made_ms + day * DAY_MS);
         let alerts = world.state.alerts.iter();
         let ends = alerts.filter_map(|alert| match &alert.kind {
@@ -170,11 +170,11 @@ fn token_alert_ends_at_expiry() {
         });
         ends.collect::<Vec<String>>()
     };
-    assert_eq!(told(&mut world, 1), [""; 0]);
-    assert_eq!(told(&mut world, 21), ["short"]);
-    assert_eq!(told(&mut world, 31), [""; 0]);
-    assert_eq!(told(&mut world, 61), ["long"]);
-    assert_eq!(told(&mut world, 91), [""; 0]);
+    assert_eq!(expiring(&mut world, 1), [""; 0]);
+    assert_eq!(expiring(&mut world, 21), ["short"]);
+    assert_eq!(expiring(&mut world, 31), [""; 0]);
+    assert_eq!(expiring(&mut world, 61), ["long"]);
+    assert_eq!(expiring(&mut world, 91), [""; 0]);
 }
 
 #[test]
@@ -195,10 +195,10 @@ fn backup_alert_starts_after_an_hour() {
     assert_eq!(of_backups(&world.state, 1), None);
     assert_eq!(look(&mut world, &Observed::default(), 0), ["backups-fail"]);
     let over = of_backups(&world.state, 0).unwrap();
-    let told = world.state.clone();
+    let alerting = world.state.clone();
     world.done(over);
     assert_eq!(world.state.alerts, []);
-    world.state = told;
+    world.state = alerting;
     onto(&mut world, "");
     assert_eq!(look(&mut world, &Observed::default(), 0), [""; 0]);
 }
@@ -208,7 +208,7 @@ fn two_drained_voters_raise_one_alert() {
     let mut world = World::new(3, 1_024);
     let voters = [1, 2, 3].map(NodeId).into();
     world.done(Command::Voters { voters });
-    for (node, told) in [(2, 0), (3, 1)] {
+    for (node, expected) in [(2, 0), (3, 1)] {
         let node = NodeId(node);
         let reason = String::new();
         world.done(Command::StartDrain {
@@ -217,7 +217,7 @@ fn two_drained_voters_raise_one_alert() {
             with_storage: false,
         });
         world.done(Command::EndDrain { node });
-        assert_eq!(of_state(&world.state).len(), told);
+        assert_eq!(of_state(&world.state).len(), expected);
     }
 }
 

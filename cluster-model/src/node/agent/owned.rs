@@ -227,8 +227,8 @@ impl Owned<'_> {
         if let Some(why) = self.reason_to_kill(monitor, current) {
             return vec![kill(monitor, why)];
         }
-        if let Some(told) = self.report_lost_post_copy_source(monitor) {
-            return vec![told];
+        if let Some(report) = self.report_lost_post_copy_source(monitor) {
+            return vec![report];
         }
         if let Some(why) = self.memory_lost(monitor) {
             return vec![

@@ -152,13 +152,13 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    /// Records that the files have these sizes or, if `told`, that the guest was notified.
+    /// Records that the files have these sizes or, if `guest_notified`, that the guest was notified.
     pub(super) fn disks_grown(
         &mut self,
         vm: VmId,
         token: Token,
         sizes: &[u64],
-        told: bool,
+        guest_notified: bool,
     ) -> Applied {
         if self.active_migration(vm).is_some() {
             // The destination opened the disks at their old sizes.
@@ -167,7 +167,7 @@ impl ClusterState {
         let known = self.under(vm, token)?;
         let grown = known.disks.iter_mut().zip(sizes);
         for (disk, size_bytes) in grown.filter(|(disk, to)| disk.grows_to == Some(**to)) {
-            match told {
+            match guest_notified {
                 true if disk.size_bytes == *size_bytes => disk.grows_to = None,
                 true => {}
                 false => {

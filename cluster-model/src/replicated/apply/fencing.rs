@@ -140,8 +140,8 @@ mod tests {
         world.done(off(1));
         assert_eq!((starts(&world), world.vm(vm).held.clone()), (1, None));
         assert!(world.state.to_switch_off().is_empty());
-        let told = crate::worded(&world.state.events.back().expect("an event").detail);
-        assert!(told.contains("1 VM can now fail over"), "{told}");
+        let detail = crate::worded(&world.state.events.back().expect("an event").detail);
+        assert!(detail.contains("1 VM can now fail over"), "{detail}");
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl ClusterState {
         &mut self,
         entry: &mut Entry<'_>,
         vm: VmId,
-        wish: PowerAction,
+        action: PowerAction,
     ) -> Applied {
         let known = self.vm(vm)?;
         let name = known.name.clone();
@@ -57,7 +57,7 @@ impl ClusterState {
             return Err(Rejection::NotRunning { vm });
         }
         self.check_accepts_power_action(known)?;
-        let (kind, words) = match wish {
+        let (kind, words) = match action {
             PowerAction::Shutdown | PowerAction::Reboot if known.pc().is_none() => {
                 let problem = text!(NoPowerButton, name);
                 return bad(text!(FieldVm), problem);
@@ -68,12 +68,12 @@ impl ClusterState {
             PowerAction::Shutdown => ("vm.shutdown-asked", text!(AskedToShutDown)),
             PowerAction::Reboot => ("vm.reboot-asked", text!(AskedToReboot)),
         };
-        let wishes = &mut self.vm_mut(vm)?.wishes;
-        wishes.since = entry.index;
-        wishes.paused = wish == PowerAction::Pause;
-        if !matches!(wish, PowerAction::Pause | PowerAction::Resume) {
-            wishes.pressed = Some(OneShotPowerAction {
-                wish,
+        let requests = &mut self.vm_mut(vm)?.wishes;
+        requests.since = entry.index;
+        requests.paused = action == PowerAction::Pause;
+        if !matches!(action, PowerAction::Pause | PowerAction::Resume) {
+            requests.pressed = Some(OneShotPowerAction {
+                wish: action,
                 entry: entry.index,
                 at_ms: entry.at_ms,
             });

@@ -117,13 +117,13 @@ fn host_reboot_revokes_its_vms() {
     let record = &world.vm(vm).ownership;
     assert_eq!((record.owner, record.settle), (None, true));
     assert!(record.token > token);
-    let told = |vm: VmId| {
+    let event_of = |vm: VmId| {
         let events = world.state.events.iter();
         let mut of_it = events
             .filter(|event| event.kind == "node.up" && event.objects.contains(&Object::Vm(vm)));
         of_it.next_back().cloned()
     };
-    let event = told(vm).expect("an event that names the machine");
+    let event = event_of(vm).expect("an event that names the machine");
     assert_eq!(event.severity, Severity::Error);
     assert!(
         crate::worded(&event.detail).ends_with("that stopped 1 VM"),
@@ -131,7 +131,7 @@ fn host_reboot_revokes_its_vms() {
     );
     let why = event.why.as_ref();
     assert!(why.is_some_and(|why| !why.rule.is_empty()));
-    assert_eq!(told(other), None);
+    assert_eq!(event_of(other), None);
 }
 
 #[test]
@@ -501,9 +501,9 @@ fn backup_volume_must_exist() {
     world.done(to(&name));
     world.done(Command::RemoveVolume { volume });
     assert_eq!(world.state.settings, Settings::default());
-    let told = world.state.events.back().expect("an event");
+    let event = world.state.events.back().expect("an event");
     assert!(
-        crate::worded(&told.detail).contains("no longer written to it"),
-        "{told:?}"
+        crate::worded(&event.detail).contains("no longer written to it"),
+        "{event:?}"
     );
 }

@@ -144,7 +144,7 @@ impl ClusterState {
                 what: id.to_string(),
             });
         };
-        let (severity, kind, told) = if let Some(relay) = relay {
+        let (severity, kind, detail) = if let Some(relay) = relay {
             if !volume.can_be_redirected() {
                 return Err(bad("volume", text!(VolumeNotRelayable)));
             }
@@ -160,21 +160,21 @@ impl ClusterState {
                 since_ms: entry.at_ms,
             };
             volume.redirected.insert(node, way);
-            let told = text!(
+            let detail = text!(
                 Redirected,
                 node_name,
                 volume = volume.name,
                 relay = relay.name
             );
-            (Severity::Warn, "volume.redirected", told)
+            (Severity::Warn, "volume.redirected", detail)
         } else if volume.redirected.remove(&node).is_some() {
-            let told = text!(RedirectEnded, node_name, volume = volume.name);
-            (Severity::Info, "volume.direct", told)
+            let detail = text!(RedirectEnded, node_name, volume = volume.name);
+            (Severity::Info, "volume.direct", detail)
         } else {
             return Ok(Outcome::Nothing);
         };
         let objects = vec![Object::Volume(id), Object::Node(node)];
-        self.note(entry, severity, objects, kind, told, Some(why.clone()));
+        self.note(entry, severity, objects, kind, detail, Some(why.clone()));
         Ok(Outcome::Nothing)
     }
 
@@ -297,8 +297,8 @@ mod tests {
             world.state.leftovers.is_empty(),
             "there is no file to delete"
         );
-        let told = crate::worded(&world.state.events.back().expect("an event").detail);
-        assert!(told.contains("lun-7 keeps its content"), "{told}");
+        let detail = crate::worded(&world.state.events.back().expect("an event").detail);
+        assert!(detail.contains("lun-7 keeps its content"), "{detail}");
         created(
             &mut world,
             on("web", "lun-7", |disk| disk.size_bytes = BYTES / 2),
@@ -353,9 +353,9 @@ mod tests {
             refused.collect::<Vec<Rejection>>()
         };
         assert_eq!(refusals(2), []);
-        let told = refusals(3)[0].in_words(state);
+        let message = refusals(3)[0].in_words(state);
         assert_eq!(
-            told,
+            message,
             "`lun-7` is the device /dev/disk/by-id/lun-7 of n1, n2, which n3 cannot reach; a pass-through disk can migrate only between nodes that both reach it"
         );
     }

@@ -35,7 +35,7 @@ fn world(cpus: &[u32]) -> World {
     world
 }
 
-fn told(world: &World, vm: VmId) -> &CpuFeatures {
+fn guest_features(world: &World, vm: VmId) -> &CpuFeatures {
     &world.vm(vm).cpu
 }
 
@@ -73,7 +73,7 @@ fn only_valid_features_round_trip() {
 fn common_cpu_fits_all_possible_owners() {
     let mut world = world(&[SSE3 | AVX, SSE3, SSE3 | AVX]);
     let vm = world.running("a", 64, NodeId(1));
-    assert_eq!(*told(&world, vm), cpu(SSE3));
+    assert_eq!(*guest_features(&world, vm), cpu(SSE3));
     assert_eq!(
         world.state.may_migrate(vm, NodeId(1), NodeId(2), None),
         Ok(()),
@@ -89,7 +89,7 @@ fn common_cpu_fits_all_possible_owners() {
         }),
     });
     world.start(ruled, NodeId(1));
-    assert_eq!(*told(&world, ruled), cpu(SSE3 | AVX));
+    assert_eq!(*guest_features(&world, ruled), cpu(SSE3 | AVX));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn built_in_vmm_hides_nesting_from_level_3() {
         let mut world = world(&[SSE3 | VMX]);
         world.state.level = level;
         let vm = world.running("a", 64, NodeId(1));
-        assert_eq!(*told(&world, vm), cpu(expected));
+        assert_eq!(*guest_features(&world, vm), cpu(expected));
     }
 }
 

@@ -118,15 +118,15 @@ pub(crate) fn guest_cpu_features(
             model => (CpuFeatures::default(), model),
         };
     }
-    let told = match vm.spec.cpu_model {
+    let features = match vm.spec.cpu_model {
         CpuModel::Host => own,
         CpuModel::Common => others.fold(own, |common, other| {
             common.common(&other.facts.cpu_features)
         }),
     };
     match state.level >= HARDWARE_REVISIONS {
-        true => (told.without_nesting(), None),
-        false => (told, None),
+        true => (features.without_nesting(), None),
+        false => (features, None),
     }
 }
 

@@ -126,16 +126,16 @@ impl Volume {
     /// Whether both volumes are the same device, by the identity after `?` in their URLs. They must also share a node,
     /// because local devices that are identified only by size can look alike.
     pub(crate) fn is_same_device(&self, other: &Volume) -> bool {
-        fn told(volume: &Volume) -> &str {
-            let told = volume.url.split_once('?');
-            let told = told.and_then(|(_, options)| options.split('&').next());
-            told.unwrap_or(&volume.url)
+        fn identity(volume: &Volume) -> &str {
+            let parts = volume.url.split_once('?');
+            let identity = parts.and_then(|(_, options)| options.split('&').next());
+            identity.unwrap_or(&volume.url)
         }
         let meet = self.nodes.is_empty()
             || other.nodes.is_empty()
             || !self.nodes.is_disjoint(&other.nodes);
         let is_block = |it: &Volume| it.is_device() || it.capabilities().is_brokered;
-        is_block(self) && is_block(other) && meet && told(self) == told(other)
+        is_block(self) && is_block(other) && meet && identity(self) == identity(other)
     }
 }
 

@@ -23,7 +23,7 @@ impl AdminService {
     ) -> Result<CaShowReply, Status> {
         let state = self.cluster_state()?;
         let authority = state.trust.authority.as_ref().ok_or_else(no_authority)?;
-        let papers = self.backend.papers();
+        let certificates = self.backend.papers();
         let known: BTreeMap<NodeId, u64> = self
             .backend
             .certificate_generations()
@@ -56,8 +56,8 @@ impl AdminService {
             generation: authority.issuing.generation,
             issuing_ends_at_ms: authority.issuing.ends_at_ms,
             issuing_made_by: state.node_label(authority.issuing.made_by),
-            certificate_ends_at_ms: papers.as_ref().map_or(0, |papers| papers.ends_at_ms),
-            certificate_generation: papers.as_ref().map_or(0, |papers| papers.generation),
+            certificate_ends_at_ms: certificates.as_ref().map_or(0, |it| it.ends_at_ms),
+            certificate_generation: certificates.as_ref().map_or(0, |it| it.generation),
             behind,
         })
     }

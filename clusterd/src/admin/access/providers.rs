@@ -89,7 +89,7 @@ pub(in crate::admin) fn seal(
     let state = node.state();
     let seal = || {
         let secret = (field, SignInMethod::Password, secret.as_bytes());
-        (node.shared.keeper).seal_account(secret, |key| accounts::is_used(&state, key))
+        (node.shared.cert_store).seal_account(secret, |key| accounts::is_used(&state, key))
     };
     let sealed = (!secret.is_empty()).then(seal).transpose();
     sealed.map_err(|error| status(Code::Internal, "E-INTERNAL", error.to_string()))

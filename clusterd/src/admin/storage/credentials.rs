@@ -135,7 +135,7 @@ impl AdminService {
         };
         let (state, secret) = (self.state(), (account.user.as_str(), method, secret));
         let account = self
-            .keeper()?
+            .cert_store()?
             .seal_account(secret, |key| accounts::is_used(&state, key));
         let account =
             account.map_err(|error| status(Code::Internal, "E-FAILED", error.to_string()))?;
@@ -174,7 +174,7 @@ impl AdminService {
         })
     }
 
-    fn keeper(&self) -> Result<crate::certificates::CertificateStore, Status> {
+    fn cert_store(&self) -> Result<crate::certificates::CertificateStore, Status> {
         let member = self.here()?.0.member();
         Ok(member
             .ok_or(crate::admin::BackendError::NoCluster)?

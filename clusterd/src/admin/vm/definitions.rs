@@ -1,7 +1,9 @@
 //! API calls that change a VM's definition or request a power action.
 
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, DAILY_VERBS};
-use cluster_model::{Boot, ClusterState, Command, DiskSpec, LogIndex, Vm, VmChange, VmSpec, Wish};
+use cluster_model::{
+    Boot, ClusterState, Command, DiskSpec, LogIndex, PowerAction, Vm, VmChange, VmSpec,
+};
 use proto::admin as wire;
 use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
@@ -160,12 +162,12 @@ impl AdminService {
         principal: &Principal,
         request: VmWishRequest,
     ) -> Result<VmReply, Status> {
-        let wish = match request.wish() {
-            wire::Wish::Pause => Wish::Pause,
-            wire::Wish::Resume => Wish::Resume,
-            wire::Wish::Reset => Wish::Reset,
-            wire::Wish::Shutdown => Wish::Shutdown,
-            wire::Wish::Reboot => Wish::Reboot,
+        let action = match request.wish() {
+            wire::Wish::Pause => PowerAction::Pause,
+            wire::Wish::Resume => PowerAction::Resume,
+            wire::Wish::Reset => PowerAction::Reset,
+            wire::Wish::Shutdown => PowerAction::Shutdown,
+            wire::Wish::Reboot => PowerAction::Reboot,
             wire::Wish::Unknown => {
                 return Err(invalid(
                     "`wish`: expected pause, resume, reset, shutdown or reboot",
@@ -186,8 +188,14 @@ impl AdminService {
                 vm.name
             )));
         }
-        self.propose(&change, Command::Wish { vm: vm.id, wish })
-            .await?;
+        self.propose(
+            &change,
+            Command::Wish {
+                vm: vm.id,
+                wish: action,
+            },
+        )
+        .await?;
         self.vm_reply(vm.id).await
     }
 }

@@ -216,10 +216,10 @@ fn pc(boot: wire::DiskBoot, san: San) -> Result<QemuConfig, Status> {
         firmware: boot.firmware().into(),
         os: boot.os().into(),
         firmware_image: boot.firmware_image.as_deref().map(name).transpose()?,
-        cloud_init: boot.cloud_init.map(|told| CloudInit {
-            generation: told.generation.unwrap_or_default(),
-            user_data: told.user_data,
-            network_config: told.network_config,
+        cloud_init: boot.cloud_init.map(|cloud_init| CloudInit {
+            generation: cloud_init.generation.unwrap_or_default(),
+            user_data: cloud_init.user_data,
+            network_config: cloud_init.network_config,
         }),
         tpm: boot.tpm,
         local_time: boot.local_time,

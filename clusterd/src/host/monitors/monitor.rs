@@ -200,10 +200,10 @@ impl Monitor {
     }
 
     /// Sets the relays for redirected volumes. The monitor connects to all others directly.
-    pub async fn take_ways(&self, ways: Vec<wire::Way>) -> Result<(), MonitorError> {
+    pub async fn take_ways(&self, routes: Vec<wire::Way>) -> Result<(), MonitorError> {
         let request = wire::TakeWaysRequest {
             nonce: self.nonce(),
-            ways,
+            ways: routes,
         };
         let taken = self.call(
             "change its storage path",

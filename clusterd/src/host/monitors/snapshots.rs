@@ -33,12 +33,12 @@ impl Monitor {
             token: self.token().0,
             wishes: serde_json::to_vec(wanted).unwrap_or_default(),
         };
-        let told = self.call(
+        let reply = self.call(
             "apply the requested changes",
             CALL_TIMEOUT,
             |mut client| async move { client.tell_wishes(request).await },
         );
-        told.await.map(drop)
+        reply.await.map(drop)
     }
 
     /// Atomically sets the snapshots that the monitor maintains, and notifies the guest of grown disks.

@@ -89,32 +89,32 @@ async fn commits_survive_a_crash_of_all_nodes() {
     let mut next = 0;
     let mut acknowledged = std::collections::BTreeSet::new();
     for round in 0..3 {
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let (reply_sender, mut replies) = tokio::sync::mpsc::unbounded_channel();
         let mut clients = tokio::task::JoinSet::new();
         for node in cluster.running() {
-            let (handle, tell) = (node.handle().clone(), tell.clone());
+            let (handle, reply_sender) = (node.handle().clone(), reply_sender.clone());
             let first = next;
             next += 10_000;
             clients.spawn(async move {
                 for request in first.. {
                     let command = set(request);
                     let done = handle.propose_or_forward(&command, PATIENCE);
-                    if done.await.is_err() || tell.send(request).is_err() {
+                    if done.await.is_err() || reply_sender.send(request).is_err() {
                         return;
                     }
                 }
             });
         }
-        drop(tell);
+        drop(reply_sender);
         for _ in 0..100 + 30 * round {
-            acknowledged.insert(told.recv().await.expect("somebody is answered"));
+            acknowledged.insert(replies.recv().await.expect("somebody is answered"));
         }
         for id in [1, 2, 3] {
             cluster.crash(id);
         }
         clients.shutdown().await;
         // Answers that were under way count too.
-        while let Some(request) = told.recv().await {
+        while let Some(request) = replies.recv().await {
             acknowledged.insert(request);
         }
         for id in [1, 2, 3] {

@@ -203,7 +203,7 @@ pub struct Node {
     pub id: NodeId,
     pub address: SocketAddr,
     pub dialer: Dialer,
-    keeper: CertificateStore,
+    cert_store: CertificateStore,
     tls_listener: TlsListener,
     dir: PathBuf,
     running: Option<Running>,
@@ -328,12 +328,12 @@ impl Cluster {
         let ip = Ipv4Addr::new(127, self.net[0], self.net[1], 10 + id as u8);
         let listener = TcpListener::bind((ip, 0)).await.expect("a port");
         let address = listener.local_addr().expect("its address");
-        let keeper = self
+        let cert_store = self
             .authority
             .keeper(NodeId(id), NodeRole::Voter)
-            .expect("papers");
-        let tls_listener = TlsListener::new(keeper.clone());
-        let dialer = Dialer::new(IpAddr::V4(ip), keeper.clone());
+            .expect("certificates");
+        let tls_listener = TlsListener::new(cert_store.clone());
+        let dialer = Dialer::new(IpAddr::V4(ip), cert_store.clone());
         let dir = self.dir.path().join(format!("n{id}"));
         self.nodes.insert(
             id,
@@ -341,7 +341,7 @@ impl Cluster {
                 id: NodeId(id),
                 address,
                 dialer,
-                keeper,
+                cert_store,
                 tls_listener,
                 dir,
                 running: None,
@@ -426,7 +426,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("the node");
         drop(node.running.take().expect("it runs"));
         // The old dialer's connections depended on the cancelled tasks.
-        node.dialer = Dialer::new(node.address.ip(), node.keeper.clone());
+        node.dialer = Dialer::new(node.address.ip(), node.cert_store.clone());
     }
 
     /// Shuts down a node's server, log and store gracefully.

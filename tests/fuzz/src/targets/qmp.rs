@@ -38,14 +38,14 @@ fn run(input: &[u8]) {
 fn as_greeting(input: &[u8]) {
     let (near, far) = UnixStream::pair().expect("sockets");
     send_and_close(&far, input);
-    let (started, told) = start(near);
+    let (started, messages) = start(near);
     assert!(!matches!(started, Err(QmpError::Silent { .. })));
-    ends_once(&told);
+    ends_once(&messages);
 }
 
 fn as_answers(input: &[u8]) {
     let (near, far) = UnixStream::pair().expect("sockets");
-    let (started, told) = std::thread::scope(|scope| {
+    let (started, messages) = std::thread::scope(|scope| {
         scope.spawn(|| greet(&far).expect("a greeting"));
         start(near)
     });
@@ -53,7 +53,7 @@ fn as_answers(input: &[u8]) {
     let give = || qmp.give("stop", Value::Null);
     let given = [(); COMMANDS].map(|()| give().expect("room for a command"));
     send_and_close(&far, input);
-    ends_once(&told);
+    ends_once(&messages);
     for given in given {
         let answer = given.answer(Duration::ZERO);
         assert!(!matches!(answer, Err(QmpError::Silent { .. })));
@@ -62,9 +62,9 @@ fn as_answers(input: &[u8]) {
 }
 
 fn start(socket: UnixStream) -> (Result<Qmp, QmpError>, Receiver<QmpMessage>) {
-    let (tell, told) = channel();
-    let started = Qmp::start(socket, TIMEOUT, move |said| drop(tell.send(said)));
-    (started, told)
+    let (sender, messages) = channel();
+    let started = Qmp::start(socket, TIMEOUT, move |said| drop(sender.send(said)));
+    (started, messages)
 }
 
 fn greet(mut far: &UnixStream) -> std::io::Result<()> {
@@ -80,8 +80,8 @@ fn send_and_close(mut far: &UnixStream, input: &[u8]) {
     far.shutdown(Shutdown::Write).expect("a socket");
 }
 
-fn ends_once(told: &Receiver<QmpMessage>) {
-    let from_the_end = told
+fn ends_once(messages: &Receiver<QmpMessage>) {
+    let from_the_end = messages
         .iter()
         .skip_while(|said| matches!(said, QmpMessage::Event(..)));
     assert_eq!(from_the_end.count(), 1);

@@ -95,8 +95,8 @@ fn offer_flow(protocol: &Protocol, state: &State, node: Node, steps: &mut Vec<St
 fn claimable(protocol: &Protocol, state: &State, node: Node) -> Option<(Token, bool)> {
     let (log, host) = (&state.log, state.host(node));
     if host.guest == Guest::Receiving && log.migrating() {
-        let told = log.migration.quiet || protocol.without(Mutant::CutoverBeforeQuiet);
-        return (told && log.migration.reserved > host.begun)
+        let is_quiet = log.migration.quiet || protocol.without(Mutant::CutoverBeforeQuiet);
+        return (is_quiet && log.migration.reserved > host.begun)
             .then_some((log.migration.reserved, false));
     }
     if log.owner != Some(node) || log.token <= host.begun || !host.lease {

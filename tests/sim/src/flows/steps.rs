@@ -396,7 +396,7 @@ impl World {
         let mut monitor = Monitor::new(vm, nonce, token, Phase::Ready, files.unwrap_or_default());
         let snapshots = machine.as_ref().map(|machine| machine.kept_up());
         monitor.snapshots = snapshots.unwrap_or_default();
-        monitor.wishes = machine
+        monitor.actions_applied = machine
             .as_ref()
             .map(|it| it.wishes.since)
             .unwrap_or_default();

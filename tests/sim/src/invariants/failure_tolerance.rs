@@ -47,7 +47,7 @@ pub fn committed(world: &mut World, before: &ClusterState, command: &Command) {
 pub fn planned(
     world: &mut World,
     state: &ClusterState,
-    told: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
+    volumes_down: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
     command: &Command,
 ) {
     let Command::Note {
@@ -61,7 +61,7 @@ pub fn planned(
     };
     let is_promised = |object: &Object| matches!(object, Object::Vm(vm) if world.truth.promised_restarts.contains(vm));
     let is_undisturbed =
-        state.applied == world.truth.state.applied && told.values().all(BTreeSet::is_empty);
+        state.applied == world.truth.state.applied && volumes_down.values().all(BTreeSet::is_empty);
     if kind == failover::HELD_KIND && is_undisturbed && objects.iter().any(is_promised) {
         world.violate("promised means restarted", detail.clone());
     }

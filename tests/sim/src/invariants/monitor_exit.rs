@@ -39,10 +39,10 @@ pub fn check(world: &mut World, node: usize, nonce: u64) {
         monitor.phase,
         Phase::Running | Phase::Frozen | Phase::Stopping | Phase::Quiet { .. } | Phase::Complete
     );
-    let told = world.truth.to_end.contains(&(monitor.vm, monitor.token));
+    let is_requested = world.truth.to_end.contains(&(monitor.vm, monitor.token));
     let owner = record.ownership.owner == Some(node_id(node));
     let current = monitor.token == record.ownership.token;
-    if has_guest && owner && current && !told && record.desired == Desired::Running {
+    if has_guest && owner && current && !is_requested && record.desired == Desired::Running {
         let what = format!(
             "{} is {:?} on n{} under {}, the log's token, and is ended",
             monitor.vm,

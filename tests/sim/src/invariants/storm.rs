@@ -46,14 +46,14 @@ pub fn granted(world: &mut World, before: &ClusterState) {
 pub fn check<'a>(
     world: &mut World,
     state: &ClusterState,
-    told: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
+    volumes_down: &BTreeMap<NodeId, BTreeSet<VolumeId>>,
     planned: impl Iterator<Item = &'a Command>,
 ) {
     for command in planned {
         let Command::StartVm { vm, node, .. } = command else {
             continue;
         };
-        let (Some(vm), Some(down)) = (state.vms.get(vm), told.get(node)) else {
+        let (Some(vm), Some(down)) = (state.vms.get(vm), volumes_down.get(node)) else {
             continue;
         };
         if let Some(disk) = vm.disks.iter().find(|disk| down.contains(&disk.volume)) {

@@ -62,7 +62,7 @@ async fn frozen(
     statuses: &mut Streaming<MonitorStatus>,
     deadline_ns: u64,
 ) -> anyhow::Result<MonitorStatus> {
-    let told = async {
+    let frozen = async {
         loop {
             let status = statuses.message().await?.context("the monitor has ended")?;
             // While accepting a permit, the monitor reports the new deadline with the old phase.
@@ -72,6 +72,6 @@ async fn frozen(
             }
         }
     };
-    let told = tokio::time::timeout(PATIENCE, told).await;
-    told.context("the machine does not freeze")?
+    let frozen = tokio::time::timeout(PATIENCE, frozen).await;
+    frozen.context("the machine does not freeze")?
 }

@@ -84,9 +84,9 @@ async fn start_node(folder: &Path, authority: &Authority, id: u64) -> anyhow::Re
         timing: Timing::default(),
         ..Options::new(NodeId(id), folder.join(format!("n{id}")))
     };
-    let keeper = authority.keeper(NodeId(id), NodeRole::Voter)?;
-    let door = TlsListener::new(keeper.clone());
-    let dialer = Dialer::new(IpAddr::V4(Ipv4Addr::LOCALHOST), keeper);
+    let cert_store = authority.keeper(NodeId(id), NodeRole::Voter)?;
+    let door = TlsListener::new(cert_store.clone());
+    let dialer = Dialer::new(IpAddr::V4(Ipv4Addr::LOCALHOST), cert_store);
     let handle = raft::start::<Counter>(options, dialer).await?;
     let (stop, stopped) = oneshot::channel::<()>();
     let routes = Routes::new(handle.service());

@@ -59,14 +59,14 @@ async fn scenario() -> anyhow::Result<()> {
     let host = cluster.vm(VM).await?.node;
     cluster.does(&format!("drain {host}")).await?;
     check_silence_until_abort(&cluster, &host).await?;
-    let told = async || {
+    let reported_address = async || {
         Ok(cluster
             .does("vm show pc")
             .await?
             .contains(ADDRESS)
             .then_some(()))
     };
-    wait_until("its agent's word of its address", told).await?;
+    wait_until("its agent's word of its address", reported_address).await?;
     freezes_and_has_its_clock_set(&cluster).await?;
 
     let host = cluster.vm(VM).await?.node;

@@ -61,7 +61,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
     };
     let mut tagged = spec(64);
     tagged.tags.insert(name(&format!("of-{node}")));
-    let told = crate::NodeFacts {
+    let node_facts = crate::NodeFacts {
         cpu_features: crate::replicated::cpu::CpuFeatures::read(|word| word.leaf.0),
         migration_transport: Some(crate::Transport::Tcp),
         link_mbit_s: 25_000,
@@ -102,7 +102,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             incarnation,
             replaces: incarnation,
             address: text(),
-            facts: told,
+            facts: node_facts,
         },
         Command::Absent {
             node,

@@ -515,22 +515,22 @@ fn post_copy_source_serves_until_complete() {
     let mut stayed = world.clone();
     let known = stayed.state.vms.get_mut(&vm).unwrap();
     known.remainder.as_mut().unwrap().with = D;
-    let told = decided(&stayed, frozen, Arrival::CutOff, false);
+    let actions = decided(&stayed, frozen, Arrival::CutOff, false);
     assert!(
-        matches!(told[..], [Act::EndPostCopy { lost: Some(_), .. }]),
-        "{told:?}"
+        matches!(actions[..], [Act::EndPostCopy { lost: Some(_), .. }]),
+        "{actions:?}"
     );
     assert_eq!(decided(&stayed, running, Arrival::Follows, false), vec![]);
     // A destination with all of the memory no longer needs the source.
     let whole = decided(&without, running, Arrival::Whole, false);
-    let told = matches!(
+    let is_reported = matches!(
         whole[..],
         [
             Act::ReportMigration { .. },
             Act::EndPostCopy { lost: None, .. }
         ]
     );
-    assert!(told, "{whole:?}");
+    assert!(is_reported, "{whole:?}");
     let mut lost = world.clone();
     lost.done(Command::EndPostCopy {
         migration,

@@ -76,7 +76,7 @@ fn start_request_survives_ongoing_stop() {
     let mut world = world();
     let vm = world.running("a", 64, S);
     let token = world.vm(vm).ownership.token;
-    let told = |phase, undrained| MonitorView {
+    let stopping = |phase, undrained| MonitorView {
         stop_asked: true,
         undrained,
         ..monitor(vm, token, phase)
@@ -84,11 +84,11 @@ fn start_request_survives_ongoing_stop() {
     // A start request arrives before the stop has drained the disks.
     world.desire(vm, Desired::Stopped);
     world.desire(vm, Desired::Running);
-    let seen = view(&world, S, vec![told(MonitorPhase::Running, false)]);
+    let seen = view(&world, S, vec![stopping(MonitorPhase::Running, false)]);
     let acts = decide(&world.state, &seen);
     assert!(matches!(acts[..], [Act::StopGuest { .. }]), "{acts:?}");
 
-    let seen = view(&world, S, vec![told(MonitorPhase::Stopped, false)]);
+    let seen = view(&world, S, vec![stopping(MonitorPhase::Stopped, false)]);
     let acts = decide(&world.state, &seen);
     let [Act::Release { reason, .. }] = &acts[..] else {
         panic!("{acts:?}");

@@ -144,13 +144,13 @@ fn a_record_has_the_old_and_new_values() {
 fn power_actions_are_distinguishable() {
     let mut world = World::with_qemus(&[Some(qemu(10))]);
     let vm = world.running_with("web", pc(|_| {}), NodeId(1));
-    for (wish, expected) in [
+    for (action, expected) in [
         (PowerAction::Pause, "power_action:>pause"),
         (PowerAction::Resume, "power_action:>resume"),
         (PowerAction::Reset, "power_action:>reset"),
         (PowerAction::Reboot, "power_action:>reboot"),
     ] {
-        let changes = changes(&mut world, Command::Wish { vm, wish });
+        let changes = changes(&mut world, Command::Wish { vm, wish: action });
         assert!(changes.iter().any(|it| it == expected), "{changes:?}");
     }
 }

@@ -162,11 +162,11 @@ fn removed_disk_is_kept_and_slots_stay() {
 #[test]
 fn pause_survives_migration_not_failover() {
     let (mut world, vm) = running();
-    let wish = |wish| Command::Wish { vm, wish };
-    world.done(wish(PowerAction::Pause));
+    let request = |action| Command::Wish { vm, wish: action };
+    world.done(request(PowerAction::Pause));
     let (migration, _) = world.migrate(vm, THERE);
     assert_eq!(
-        world.refused(wish(PowerAction::Reset)),
+        world.refused(request(PowerAction::Reset)),
         Rejection::AlreadyMigrating { vm, migration }
     );
     world.cutover(migration);
@@ -179,16 +179,16 @@ fn pause_survives_migration_not_failover() {
 
 #[test]
 fn only_recent_reboot_request_restarts() {
-    for (wish, after_ms, then) in [
+    for (action, after_ms, then) in [
         (PowerAction::Reboot, 0, Desired::Running),
         (PowerAction::Reboot, 86_400_000, Desired::Stopped),
         (PowerAction::Shutdown, 0, Desired::Stopped),
     ] {
         let (mut world, vm) = running();
-        world.done(Command::Wish { vm, wish });
+        world.done(Command::Wish { vm, wish: action });
         world.now_ms += after_ms;
         release(&mut world, vm, ReleaseReason::GuestShutDown);
-        assert_eq!(world.vm(vm).desired, then, "{wish:?}, {after_ms} ms");
+        assert_eq!(world.vm(vm).desired, then, "{action:?}, {after_ms} ms");
     }
 }
 

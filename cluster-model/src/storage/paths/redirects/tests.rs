@@ -99,18 +99,18 @@ fn drained_or_cut_coordinator_is_replaced() {
     world.running("b", 64, NodeId(4));
     let mut redirects = Redirects::default();
     lose(&mut world, &mut redirects, &[1, 4], 0);
-    let ways = |world: &World| [through(world, LOST), through(world, NodeId(4))];
-    assert_eq!(ways(&world), [Some(NodeId(2)); 2]);
+    let relays = |world: &World| [through(world, LOST), through(world, NodeId(4))];
+    assert_eq!(relays(&world), [Some(NodeId(2)); 2]);
     world.done(Command::StartDrain {
         node: NodeId(2),
         reason: String::new(),
         with_storage: false,
     });
     look(&mut world, &mut redirects, &[1, 4], 3_000);
-    assert_eq!(ways(&world), [Some(NodeId(3)); 2]);
+    assert_eq!(relays(&world), [Some(NodeId(3)); 2]);
     // A draining node relays if no other node can.
     look(&mut world, &mut redirects, &[1, 3, 4], 3_001);
-    assert_eq!(ways(&world), [Some(NodeId(2)); 2]);
+    assert_eq!(relays(&world), [Some(NodeId(2)); 2]);
 }
 
 #[test]

@@ -161,10 +161,10 @@ fn pc_of(pc: QemuConfig) -> wire::DiskBoot {
         firmware: wire::Firmware::from(pc.firmware).into(),
         os: wire::Os::from(pc.os).into(),
         firmware_image: pc.firmware_image.as_ref().map(Name::to_string),
-        cloud_init: pc.cloud_init.map(|told| wire::CloudInit {
-            generation: Some(told.generation).filter(|generation| *generation != 0),
-            user_data: told.user_data,
-            network_config: told.network_config,
+        cloud_init: pc.cloud_init.map(|cloud_init| wire::CloudInit {
+            generation: Some(cloud_init.generation).filter(|generation| *generation != 0),
+            user_data: cloud_init.user_data,
+            network_config: cloud_init.network_config,
             options: None,
         }),
         tpm: pc.tpm,

@@ -186,12 +186,12 @@ proptest! {
             world.now_ms += 10;
             world.apply_at(next, envelope);
         }
-        let told = format!(
+        let recorded = format!(
             "{:?} {:?} {:?}",
             world.state.events, world.state.answers, world.state.trust.audit
         );
         for hash in hashes {
-            prop_assert!(!told.contains(&hash.to_string()), "{}", told);
+            prop_assert!(!recorded.contains(&hash.to_string()), "{}", recorded);
         }
     }
 
