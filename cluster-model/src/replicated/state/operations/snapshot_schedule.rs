@@ -89,7 +89,8 @@ impl SnapshotSchedule {
 
     /// The snapshots of `vm` that the schedule `name` has taken, and that no rule of its retention keeps.
     ///
-    /// As with backups, the newest always stays, and only periods that have a snapshot count.
+    /// As with backups, the newest always stays, and only periods that have a snapshot count. "Newest" follows the log
+    /// and not the dates, so a snapshot that a wrong clock has dated in the future expires like any other.
     pub(crate) fn expired(&self, name: &Name, vm: &Vm) -> Vec<SnapshotId> {
         let is_own = |it: &&Snapshot| it.schedule.as_ref() == Some(name) && it.taken && !it.deleted;
         let newest_first: Vec<&Snapshot> = vm.snapshots.iter().rev().filter(is_own).collect();

@@ -101,6 +101,22 @@ fn retention_deletes_only_the_schedules_own_snapshots() {
 }
 
 #[test]
+fn a_snapshot_dated_in_the_future_expires() {
+    let (mut world, vm) = stopped();
+    let today_ms = 1_000 * 24 * HOUR_MS;
+    world.now_ms = today_ms;
+    world.done(hourly(keeping(1, 2)));
+    world.now_ms = 2 * today_ms;
+    pass_hours(&mut world, 1);
+    assert_eq!(names(&world, vm).len(), 1);
+
+    world.now_ms = today_ms;
+    pass_hours(&mut world, 25);
+    let expected = ["hourly-19720927-230000", "hourly-19720928-010000"];
+    assert_eq!(names(&world, vm), expected);
+}
+
+#[test]
 fn a_full_quota_is_recorded_and_loses_no_snapshot() {
     let (mut world, vm) = stopped();
     let quota = Quota {
