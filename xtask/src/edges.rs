@@ -150,7 +150,7 @@ const CONFINED: [Confined; 5] = [
             "connect_timeout(",
         ],
         places: &[
-            "clusterd/src/admin/access/directory/server.rs", // to directory servers
+            "clusterd/src/ldap/server.rs", // to directory servers
             "clusterd/src/host/monitors/snapshots.rs",       // hands a monitor its files
             "clusterd/src/host/reserved_ports.rs", // hands a monitor its storage connections
             "clusterd/src/host/watchdog/holder.rs", // to the watchdog holder
