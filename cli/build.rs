@@ -34,10 +34,11 @@ fn main() -> io::Result<()> {
         .arg("-o")
         .args([output, source.join("main.rs")])
         .status()?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
+    if status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!(
             "cannot build the test guest: {status}"
-        ))),
+        )))
     }
 }

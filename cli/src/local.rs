@@ -131,9 +131,10 @@ impl Plan {
 
     fn ip_in(&self, [a, b, c]: [u8; 3], number: u8) -> IpAddr {
         let last = if number == 0 { 100 } else { 10 + number };
-        match self.ipv6 {
-            true => IpAddr::from([0xfd00, a.into(), b.into(), c.into(), 0, 0, 0, last.into()]),
-            false => IpAddr::from([a, b, c, last]),
+        if self.ipv6 {
+            IpAddr::from([0xfd00, a.into(), b.into(), c.into(), 0, 0, 0, last.into()])
+        } else {
+            IpAddr::from([a, b, c, last])
         }
     }
 

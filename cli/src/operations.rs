@@ -114,9 +114,10 @@ pub(crate) async fn wait(
 
 /// A progress bar on stderr, hidden unless that is a terminal.
 pub(crate) fn progress_bar(operation: &OperationView) -> ProgressBar {
-    let bar = match output::interactive() {
-        true => ProgressBar::new(operation.total_bytes),
-        false => ProgressBar::hidden(),
+    let bar = if output::interactive() {
+        ProgressBar::new(operation.total_bytes)
+    } else {
+        ProgressBar::hidden()
     };
     let style = ProgressStyle::with_template("{prefix}  {bar:20}  {percent:>3}%  {wide_msg}");
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))

@@ -55,9 +55,10 @@ pub(crate) fn read(name: &str, path: Option<&Path>, instead: &str) -> Result<Str
             .to_owned(),
         None => prompt::password(&format!("{name} (not shown)"), instead)?,
     };
-    match secret.is_empty() {
-        true => Err(CliError::Local(format!("the {name} is empty"))),
-        false => Ok(secret),
+    if secret.is_empty() {
+        Err(CliError::Local(format!("the {name} is empty")))
+    } else {
+        Ok(secret)
     }
 }
 

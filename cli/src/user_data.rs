@@ -36,9 +36,10 @@ pub(crate) fn read(path: &Path) -> Result<String, ReadError> {
         );
     }
     // A script runs only if `#!` is its very first characters, and a blank line would end the headers of a message.
-    Ok(match is_cloud_config(&text) {
-        true => text,
-        false => text.trim_start().to_owned(),
+    Ok(if is_cloud_config(&text) {
+        text
+    } else {
+        text.trim_start().to_owned()
     })
 }
 

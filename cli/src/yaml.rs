@@ -160,9 +160,10 @@ impl<F: Fn(&str) -> bool> Visitor<'_> for NewKey<F> {
     }
 
     fn visit_str<E: de::Error>(self, key: &str) -> Result<String, E> {
-        match self.0(key) {
-            true => Err(E::custom(format!("duplicate key `{key}`"))),
-            false => Ok(key.to_owned()),
+        if self.0(key) {
+            Err(E::custom(format!("duplicate key `{key}`")))
+        } else {
+            Ok(key.to_owned())
         }
     }
 }

@@ -158,9 +158,10 @@ impl Waiting {
 
 /// Removes the details of an activity. An access keeps its call, of which there are only a few.
 fn summarized(activity: Activity) -> Activity {
-    let (method, refused) = match activity.refused.is_empty() {
-        true => (activity.method, String::new()),
-        false => (VARIOUS.to_owned(), VARIOUS.to_owned()),
+    let (method, refused) = if activity.refused.is_empty() {
+        (activity.method, String::new())
+    } else {
+        (VARIOUS.to_owned(), VARIOUS.to_owned())
     };
     Activity {
         actor: VARIOUS.to_owned(),

@@ -224,15 +224,16 @@ fn data_dir(path: &Path, room: &Result<DiskSpace, String>) -> Finding {
 /// Whether other nodes can rely on the configured watchdog.
 fn watchdog(path: &Path, is_software: bool) -> Finding {
     let (name, path) = ("watchdog", path.display());
-    match is_software {
-        false => Finding::ok(name, format!("{path} is a hardware watchdog")),
-        true => Finding::warning(
+    if is_software {
+        Finding::warning(
             name,
             format!(
                 "{path} is softdog, which stalls with the kernel: it does not fence shared directories"
             ),
             "modprobe iTCO_wdt, sp5100_tco or ipmi_watchdog and set that device in clusterd.toml, or configure fence agents",
-        ),
+        )
+    } else {
+        Finding::ok(name, format!("{path} is a hardware watchdog"))
     }
 }
 

@@ -79,9 +79,10 @@ pub(crate) struct Fault {
 impl Fault {
     /// Describes a certificate that expires, or has expired, at `ends_at_ms`.
     pub(crate) fn expiry(subject: &str, ends_at_ms: u64, now_ms: u64, remedy: &str) -> Fault {
-        let verb = match ends_at_ms <= now_ms {
-            true => "expired",
-            false => "expires",
+        let verb = if ends_at_ms <= now_ms {
+            "expired"
+        } else {
+            "expires"
         };
         Fault {
             subject: subject.to_owned(),

@@ -280,9 +280,10 @@ impl FenceAgent {
         FenceError::Failed {
             program: self.name().to_owned(),
             action,
-            said: match ended.said.is_empty() {
-                true => format!("it exited with {code}"),
-                false => self.redact(&ended.said),
+            said: if ended.said.is_empty() {
+                format!("it exited with {code}")
+            } else {
+                self.redact(&ended.said)
             },
         }
     }

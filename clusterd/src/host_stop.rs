@@ -366,11 +366,10 @@ pub async fn after(config: &Config) -> Result<String, HostStopError> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    Ok(match had_drained && !stays_drained {
-        true => {
-            format!("this node is uncordoned and its migrated VMs return; VMs started: {started}")
-        }
-        false => format!("VMs started: {started}"),
+    Ok(if had_drained && !stays_drained {
+        format!("this node is uncordoned and its migrated VMs return; VMs started: {started}")
+    } else {
+        format!("VMs started: {started}")
     })
 }
 

@@ -52,11 +52,12 @@ fn token(file: Option<&Path>) -> Result<String, JoinError> {
 
 /// The kernel answers EINVAL when a socket bound to a loopback address connects to another host.
 fn with_restart_hint(error: &str) -> String {
-    match error.contains("(os error 22)") {
-        false => error.to_owned(),
-        true => format!(
+    if error.contains("(os error 22)") {
+        format!(
             "{error}\n  the running clusterd probably still listens on a loopback address\n  try: set `listen` in its configuration, then: sudo systemctl restart clusterd"
-        ),
+        )
+    } else {
+        error.to_owned()
     }
 }
 

@@ -316,9 +316,10 @@ impl PeerService {
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
-        Ok(Response::new(match request.get_ref().with_ports {
-            true => check::links::migration_ports(self.node.config(), &self.node.state()),
-            false => PingReply::default(),
+        Ok(Response::new(if request.get_ref().with_ports {
+            check::links::migration_ports(self.node.config(), &self.node.state())
+        } else {
+            PingReply::default()
         }))
     }
 

@@ -174,13 +174,15 @@ fn body(node: &NodeHandle, id: uuid::Uuid, notification: &Notification) -> Strin
     let name = node.name();
     let (cluster, node) = (cluster.unwrap_or_default(), name.as_str());
     let (kind, messages) = (notification.kind, &notification.messages);
-    let status = match notification.is_firing {
-        true => "firing",
-        false => "resolved",
+    let status = if notification.is_firing {
+        "firing"
+    } else {
+        "resolved"
     };
-    let (key, subject) = match notification.is_about_sender() {
-        true => (format!("{kind}/{node}"), format!("{kind} on {node}")),
-        false => (kind.to_owned(), kind.to_owned()),
+    let (key, subject) = if notification.is_about_sender() {
+        (format!("{kind}/{node}"), format!("{kind} on {node}"))
+    } else {
+        (kind.to_owned(), kind.to_owned())
     };
     let lines: String = messages.iter().map(|it| format!("\n{it}")).collect();
     let body = serde_json::json!({

@@ -8,9 +8,10 @@ use std::{env, fs, io};
 fn files(directory: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        match path.is_dir() {
-            true => files(&path, found)?,
-            false => found.push(path),
+        if path.is_dir() {
+            files(&path, found)?
+        } else {
+            found.push(path)
         }
     }
     Ok(())

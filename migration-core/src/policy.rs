@@ -343,9 +343,10 @@ pub fn judge(policy: &Policy, progress: &Progress<'_>) -> Verdict {
     }
     Verdict::Stop(StopReason::NoLongerPays {
         remaining_bytes: now.remaining_bytes,
-        expected_bytes: match has_leveled_off {
-            true => now.expected_bytes.max(now.remaining_bytes),
-            false => now.expected_bytes,
+        expected_bytes: if has_leveled_off {
+            now.expected_bytes.max(now.remaining_bytes)
+        } else {
+            now.expected_bytes
         },
     })
 }
@@ -388,9 +389,10 @@ fn slowed(rounds: &[RoundStats]) -> u8 {
 /// Whether a cutover would meet the downtime limit. The rounds that leave a small remainder were slowed by the host and
 /// not by the link, so that remainder is judged by the link's speed.
 fn fits(policy: &Policy, progress: &Progress<'_>, now: &Prediction) -> bool {
-    let bytes_s = match is_small(now) {
-        true => link_bytes_s(progress),
-        false => now.copy_bytes_s,
+    let bytes_s = if is_small(now) {
+        link_bytes_s(progress)
+    } else {
+        now.copy_bytes_s
     };
     let copy_us = time_us(now.remaining_bytes, bytes_s);
     copy_budget_us(policy, progress).is_some_and(|budget_us| copy_us <= budget_us)

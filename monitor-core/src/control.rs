@@ -225,9 +225,10 @@ impl monitor_server::Monitor for Control {
         monitor.set_snapshot_sizes(sizes.collect());
         let parse = |snapshot: wire::KeptSnapshot| ActiveSnapshot {
             id: SnapshotId(snapshot.id),
-            keeps: match snapshot.changes_only {
-                true => SnapshotKind::Changes,
-                false => SnapshotKind::Contents,
+            keeps: if snapshot.changes_only {
+                SnapshotKind::Changes
+            } else {
+                SnapshotKind::Contents
             },
             files: snapshot.files,
             memory: snapshot.memory,

@@ -225,9 +225,10 @@ impl Gate {
     pub fn set_standstill(&self, why: PauseReason, holds: bool) -> Result<(), PauseTimedOut> {
         let lease = self.lock();
         let was_paused = self.stands_still();
-        match holds {
-            true => self.pause_reasons.fetch_or(why as u8, Ordering::SeqCst),
-            false => self.pause_reasons.fetch_and(!(why as u8), Ordering::SeqCst),
+        if holds {
+            self.pause_reasons.fetch_or(why as u8, Ordering::SeqCst)
+        } else {
+            self.pause_reasons.fetch_and(!(why as u8), Ordering::SeqCst)
         };
         let lapsed = self.on_lapse == OnLapse::Freeze && lease.is_due(clock::boottime_ns());
         match (
@@ -294,9 +295,10 @@ impl Gate {
         let permit = lease.stop();
         let stopped_ns = self.guest.pause(PAUSE_TIMEOUT)?;
         // Time that the guest had already spent paused does not count as downtime.
-        Ok(match self.stands_still() {
-            true => (permit, clock::monotonic_ns()),
-            false => (permit, stopped_ns),
+        Ok(if self.stands_still() {
+            (permit, clock::monotonic_ns())
+        } else {
+            (permit, stopped_ns)
         })
     }
 

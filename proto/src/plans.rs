@@ -22,9 +22,10 @@ fn explain(why: &Why) -> String {
     let inputs: Vec<String> = inputs
         .map(|(name, value)| format!("{name}: {value}"))
         .collect();
-    match inputs.is_empty() {
-        true => why.rule.clone(),
-        false => format!("{} ({})", why.rule, inputs.join("; ")),
+    if inputs.is_empty() {
+        why.rule.clone()
+    } else {
+        format!("{} ({})", why.rule, inputs.join("; "))
     }
 }
 

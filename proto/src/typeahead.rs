@@ -80,9 +80,10 @@ impl Typeahead {
     /// Starts a new connection. Undelivered input is sent again, unless the guest has rebooted. Returns the number of
     /// discarded bytes.
     pub fn reconnect(&mut self, same_boot: bool) -> usize {
-        let (bytes, lost) = match same_boot {
-            true => (std::mem::take(&mut self.bytes), 0),
-            false => (VecDeque::new(), self.bytes.len()),
+        let (bytes, lost) = if same_boot {
+            (std::mem::take(&mut self.bytes), 0)
+        } else {
+            (VecDeque::new(), self.bytes.len())
         };
         *self = Typeahead {
             bytes,

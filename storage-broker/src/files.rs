@@ -44,9 +44,10 @@ pub(crate) fn private(file: wire::File) -> Result<(VolumeRef, PrivatePath), Stat
 
 fn private_file(file: Option<wire::File>) -> Result<(VolumeRef, PrivatePath), Status> {
     let (volume, path) = private(file.unwrap_or_default())?;
-    match path.has_parent() {
-        true => Ok((volume, path)),
-        false => Err(Status::invalid_argument(format!("`{path}` is reserved"))),
+    if path.has_parent() {
+        Ok((volume, path))
+    } else {
+        Err(Status::invalid_argument(format!("`{path}` is reserved")))
     }
 }
 

@@ -93,9 +93,12 @@ impl WriteLease {
         let mut work = std::pin::pin!(work);
         while self.allows_writes() {
             if let Ok(result) = tokio::time::timeout(POLL_INTERVAL, &mut work).await {
-                return result.map_err(|error| match self.allows_writes() {
-                    true => error,
-                    false => expired(),
+                return result.map_err(|error| {
+                    if self.allows_writes() {
+                        error
+                    } else {
+                        expired()
+                    }
                 });
             }
         }

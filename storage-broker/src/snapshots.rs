@@ -268,9 +268,10 @@ pub(crate) async fn revert(
         let disk = open_disk((store, dialer), &opener, file, Some(under)).await?;
         let mut kept = Vec::new();
         for file in &request.kept {
-            let keeps = match file.changes_only {
-                true => SnapshotKind::Changes,
-                false => SnapshotKind::Contents,
+            let keeps = if file.changes_only {
+                SnapshotKind::Changes
+            } else {
+                SnapshotKind::Contents
             };
             let opened = opener.open(&file.path, Some(under)).await?;
             kept.push(SnapshotWriter::new(

@@ -128,12 +128,11 @@ impl VolumeFiles {
         thread: Option<&DiskThread>,
         open: &DiskSpec,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        let file = match open.volume.kind().is_served() {
-            true => None,
-            false => {
-                let file = self.handed.take(open.path.as_str());
-                Some(file.ok_or("clusterd has not passed the file to the monitor")?)
-            }
+        let file = if open.volume.kind().is_served() {
+            None
+        } else {
+            let file = self.handed.take(open.path.as_str());
+            Some(file.ok_or("clusterd has not passed the file to the monitor")?)
         };
         Ok(open_file(thread, open, file, &dialer(&self.spec)).await?)
     }

@@ -133,9 +133,10 @@ impl Handles {
             _ => None,
         };
         // QEMU opens its own accelerator, and an export runs no guest: neither needs /dev/kvm in this process.
-        let accelerator = match qemu.is_some() || file.exported {
-            true => Accelerator::UserMode,
-            false => Accelerator::open()?,
+        let accelerator = if qemu.is_some() || file.exported {
+            Accelerator::UserMode
+        } else {
+            Accelerator::open()?
         };
         let may_come_late = file
             .incoming

@@ -236,12 +236,13 @@ async fn find(file: &dyn Disk, part: Part, place: u64) -> Result<SlotContents, D
             end.next_multiple_of(SECTOR_BYTES as usize) as u32,
         )
         .await?;
-    Ok(match xxh3_64(&bytes[8..end]) == sum {
-        true => SlotContents::Valid(Record {
+    Ok(if xxh3_64(&bytes[8..end]) == sum {
+        SlotContents::Valid(Record {
             number,
             content: bytes.slice(HEAD_BYTES..end),
-        }),
-        false => SlotContents::Torn,
+        })
+    } else {
+        SlotContents::Torn
     })
 }
 

@@ -97,9 +97,10 @@ pub(crate) fn open_vhost(
 ) -> io::Result<Vec<File>> {
     let open = |_| File::options().read(true).write(true).open(VHOST_NET);
     let models = file.boot.pc().map(|pc| DeviceModels::of(file, pc));
-    match models.is_some_and(|models| models.can_use_vhost(nic)) {
-        true => tap.queues().map(open).collect(),
-        false => Ok(Vec::new()),
+    if models.is_some_and(|models| models.can_use_vhost(nic)) {
+        tap.queues().map(open).collect()
+    } else {
+        Ok(Vec::new())
     }
 }
 

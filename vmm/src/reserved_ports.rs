@@ -58,9 +58,10 @@ impl Daemon {
 #[async_trait]
 impl Provider for Daemon {
     async fn connect(&self, host: &str, port: u16) -> Option<TcpStream> {
-        let timeout = match self.absent.load(Ordering::Relaxed) {
-            true => TIMEOUT / 100,
-            false => TIMEOUT,
+        let timeout = if self.absent.load(Ordering::Relaxed) {
+            TIMEOUT / 100
+        } else {
+            TIMEOUT
         };
         let sent = tokio::time::timeout(timeout, self.send(&format!("{host}:{port}\n"))).await;
         self.absent.store(sent.is_err(), Ordering::Relaxed);

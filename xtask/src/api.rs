@@ -109,11 +109,12 @@ fn compare(recorded: &str, libraries: &Libraries) -> anyhow::Result<Changes> {
             return String::new();
         };
         for member in addition.members {
-            match addition.is_format {
-                true => changes.allowed.push(member),
-                false => changes.breaks.push(format!(
+            if addition.is_format {
+                changes.allowed.push(member)
+            } else {
+                changes.breaks.push(format!(
                     "{member} was added to a type that is not a stored or wire format"
-                )),
+                ))
             }
         }
         addition.updated_line

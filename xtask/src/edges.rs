@@ -150,21 +150,21 @@ const CONFINED: [Confined; 5] = [
             "connect_timeout(",
         ],
         places: &[
-            "clusterd/src/ldap/server.rs", // to directory servers
-            "clusterd/src/host/monitors/snapshots.rs",       // hands a monitor its files
-            "clusterd/src/host/reserved_ports.rs", // hands a monitor its storage connections
-            "clusterd/src/host/watchdog/holder.rs", // to the watchdog holder
-            "clusterd/src/local_client.rs",        // the daemon of this host
-            "clusterd/src/net.rs",                 // between nodes
-            "migration-core/src/net.rs",           // memory channels
-            "migration-core/src/tls/kernel.rs",    // tests kernel TLS on loopback
-            "proto/src/unix.rs",                   // to a socket of the same host
-            "storage-broker/disk/src/dialer.rs",   // to storage
-            "storage-broker/smb/src/socket.rs",    // to SMB and Kerberos servers
-            "vmm/src/passed_files.rs",             // passes a monitor its taps
-            "vmm/src/tap/relay.rs",                // to the NAT network of a local cluster
-            "clusterd/web/src/download.rs",        // to image servers
-            "cli/src/",                            // a client
+            "clusterd/src/ldap/server.rs",             // to directory servers
+            "clusterd/src/host/monitors/snapshots.rs", // hands a monitor its files
+            "clusterd/src/host/reserved_ports.rs",     // hands a monitor its storage connections
+            "clusterd/src/host/watchdog/holder.rs",    // to the watchdog holder
+            "clusterd/src/local_client.rs",            // the daemon of this host
+            "clusterd/src/net.rs",                     // between nodes
+            "migration-core/src/net.rs",               // memory channels
+            "migration-core/src/tls/kernel.rs",        // tests kernel TLS on loopback
+            "proto/src/unix.rs",                       // to a socket of the same host
+            "storage-broker/disk/src/dialer.rs",       // to storage
+            "storage-broker/smb/src/socket.rs",        // to SMB and Kerberos servers
+            "vmm/src/passed_files.rs",                 // passes a monitor its taps
+            "vmm/src/tap/relay.rs",                    // to the NAT network of a local cluster
+            "clusterd/web/src/download.rs",            // to image servers
+            "cli/src/",                                // a client
         ],
     },
     Confined {

@@ -160,10 +160,11 @@ fn linux(cache: &Path, kind: &str, additions: &[&str]) -> anyhow::Result<PathBuf
         Path::new(SOURCE).exists() && Path::new("/bin/busybox").exists(),
         "the Linux guest is built from Debian packages that are not installed; try: apt-get install {PACKAGES}"
     );
-    let work = match has_space(MEMORY) {
+    let work = if has_space(MEMORY) {
         // A fixed name per user lets the next build remove the files of a killed one.
-        true => Path::new(MEMORY).join(format!("baton-guest.{}", own_uid()?)),
-        false => folder.with_extension("work"),
+        Path::new(MEMORY).join(format!("baton-guest.{}", own_uid()?))
+    } else {
+        folder.with_extension("work")
     };
     let _ = std::fs::remove_dir_all(&work);
     // This fails if another user has created the directory.

@@ -72,9 +72,10 @@ impl Interceptor for Bearer {
                 .metadata_mut()
                 .insert("authorization", value.clone());
         }
-        let consistency = match super::quorum::is_requested() {
-            true => proto::confirm::ASKS,
-            false => proto::confirm::STALE_OK,
+        let consistency = if super::quorum::is_requested() {
+            proto::confirm::ASKS
+        } else {
+            proto::confirm::STALE_OK
         };
         request
             .metadata_mut()

@@ -114,9 +114,10 @@ fn row(record: &AuditView) -> Vec<String> {
         output::utc(record.at_ms),
         record.index.to_string(),
         // Only the actor is unique: a local and a directory user can have the same name.
-        match record.actor.ends_with(&record.person) {
-            true => record.actor.clone(),
-            false => format!("{} ({})", record.actor, record.person),
+        if record.actor.ends_with(&record.person) {
+            record.actor.clone()
+        } else {
+            format!("{} ({})", record.actor, record.person)
         },
         record.from.clone(),
         record.method.clone(),
@@ -131,9 +132,10 @@ fn result(record: &AuditView) -> String {
         0 | 1 => String::new(),
         count => format!(" {count} times"),
     };
-    match record.refused.is_empty() {
-        true => format!("done{times}"),
-        false => format!("refused{times}: {}", record.refused),
+    if record.refused.is_empty() {
+        format!("done{times}")
+    } else {
+        format!("refused{times}: {}", record.refused)
     }
 }
 

@@ -109,11 +109,12 @@ impl RetentionArgs {
             weekly: self.keep_weekly.unwrap_or(0),
             monthly: self.keep_monthly.unwrap_or(0),
         };
-        match retention == Retention::default() {
-            true => Err(CliError::local(
+        if retention == Retention::default() {
+            Err(CliError::local(
                 "keep at least one backup, for example with --keep-last 1",
-            )),
-            false => Ok(retention),
+            ))
+        } else {
+            Ok(retention)
         }
     }
 }

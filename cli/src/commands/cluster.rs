@@ -244,9 +244,10 @@ pub async fn status(c: &Context) -> Result<ExitCode, CliError> {
         Format::Json => output::json(&status)?,
         Format::Table => {
             // Without a quorum, a second call would only add another wait. The summary is useful without it.
-            let nodes = match status.quorum {
-                true => super::node::list(&mut connection).await.unwrap_or_default(),
-                false => Vec::new(),
+            let nodes = if status.quorum {
+                super::node::list(&mut connection).await.unwrap_or_default()
+            } else {
+                Vec::new()
             };
             output::text(summary_text(&status, &nodes))?;
         }
@@ -311,9 +312,10 @@ fn networks_text(nodes: &[NodeView]) -> String {
 }
 
 fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
-    let exceptions = match s.quorum {
-        true => exceptional_nodes(nodes),
-        false => " (last known)".to_owned(),
+    let exceptions = if s.quorum {
+        exceptional_nodes(nodes)
+    } else {
+        " (last known)".to_owned()
     };
     let quorum = if s.quorum {
         format!(

@@ -83,11 +83,12 @@ pub(super) async fn require_level(connection: &mut Connection) -> Result<(), Cli
         .api
         .upgrade_status(UpgradeStatusRequest {})
         .await?;
-    match status.into_inner().level >= LEVEL {
-        true => Ok(()),
-        false => Err(CliError::Local(format!(
+    if status.into_inner().level >= LEVEL {
+        Ok(())
+    } else {
+        Err(CliError::Local(format!(
             "CPU baselines and options need format level {LEVEL}; see: clusterctl explain E-LEVEL"
-        ))),
+        )))
     }
 }
 

@@ -78,16 +78,17 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let mut reports = status(&mut connection).await?.failovers;
             reports.retain(|report| node.as_ref().is_none_or(|node| report.node == *node));
             let texts: Vec<String> = reports.iter().map(report_text).collect();
-            match texts.is_empty() {
-                true => c.print(
+            if texts.is_empty() {
+                c.print(
                     &reports,
                     format!(
                         "no failover{} is recorded",
                         node.map(|node| format!(" of a node named {node}"))
                             .unwrap_or_default()
                     ),
-                ),
-                false => c.print(&reports, texts.join("\n\n")),
+                )
+            } else {
+                c.print(&reports, texts.join("\n\n"))
             }
         }
         Command::Disarm { duration_s } => {
@@ -140,12 +141,13 @@ async fn await_acknowledgements(
 }
 
 fn armed_text(status: &HaStatusReply) -> String {
-    let state = match status.armed {
-        true => "armed".to_owned(),
-        false => format!(
+    let state = if status.armed {
+        "armed".to_owned()
+    } else {
+        format!(
             "disarmed until {}; to end that earlier: clusterctl ha arm",
             output::utc(status.rearms_at_ms)
-        ),
+        )
     };
     match status.pending_nodes.as_slice() {
         [] => state,
@@ -241,9 +243,10 @@ fn report_text(report: &FailoverView) -> String {
 
 pub(super) fn print_simulation(c: &Context, reply: &HaSimulateReply) -> Result<ExitCode, CliError> {
     let nodes = reply.nodes.join(", ");
-    let mut lines = vec![match reply.tolerated {
-        true => format!("✔ the cluster tolerates the loss of {nodes}"),
-        false => format!("✘ the cluster does NOT tolerate the loss of {nodes}"),
+    let mut lines = vec![if reply.tolerated {
+        format!("✔ the cluster tolerates the loss of {nodes}")
+    } else {
+        format!("✘ the cluster does NOT tolerate the loss of {nodes}")
     }];
     if !reply.quorum_lost.is_empty() {
         lines.push(format!(

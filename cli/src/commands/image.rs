@@ -153,12 +153,13 @@ fn size(bytes: u64) -> String {
 }
 
 fn row(image: &ImageView) -> Vec<String> {
-    let (since, content) = match image.sha256.is_empty() {
-        true => ("importing".into(), String::new()),
-        false => (
+    let (since, content) = if image.sha256.is_empty() {
+        ("importing".into(), String::new())
+    } else {
+        (
             output::utc(image.at_ms),
             image.sha256.chars().take(12).collect(),
-        ),
+        )
     };
     vec![
         image.name.clone(),

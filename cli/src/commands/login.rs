@@ -130,9 +130,10 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         session: reply.session.unwrap_or_default(),
         recovery_codes: reply.recovery_codes,
     };
-    let changed = match args.change_password {
-        true => "✔ changed the password\n",
-        false => "",
+    let changed = if args.change_password {
+        "✔ changed the password\n"
+    } else {
+        ""
     };
     c.print(&view, format!("{recovery}{changed}{}", summary(&view)))
 }
@@ -150,9 +151,10 @@ impl Args {
         };
         let password = self.password.read()?;
         let file = self.new_password_file.as_deref();
-        let new_password = match self.change_password {
-            true => password::read_new(file, "--new-password-file FILE")?,
-            false => String::new(),
+        let new_password = if self.change_password {
+            password::read_new(file, "--new-password-file FILE")?
+        } else {
+            String::new()
         };
         Ok(PasswordProof {
             user,
@@ -288,9 +290,10 @@ pub(crate) fn with_advice(c: &Context, error: CliError) -> CliError {
     let Some(name) = selected(c, &logins).filter(|name| logins.login(name).is_some()) else {
         return error;
     };
-    let option = match logins.contexts.current.as_ref() == Some(&name) {
-        true => String::new(),
-        false => format!(" -C {name}"),
+    let option = if logins.contexts.current.as_ref() == Some(&name) {
+        String::new()
+    } else {
+        format!(" -C {name}")
     };
     CliError::Refused {
         code: "E-TOKEN".into(),

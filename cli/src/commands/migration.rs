@@ -176,17 +176,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             id, keep, force, ..
         } => {
             let MigrationView { vm, remote, .. } = first(&mut connection, &id).await?;
-            let (question, result) = match keep {
-                true => (
+            let (question, result) = if keep {
+                (
                     format!(
                         "Is it certain that {remote} does not run {vm}, and never will? Otherwise the VM would run twice."
                     ),
                     format!("✔ {vm} belongs to this cluster"),
-                ),
-                false => (
+                )
+            } else {
+                (
                     format!("Give up {vm}? If {remote} does not have it either, it is lost."),
                     format!("✔ this cluster no longer has {vm}"),
-                ),
+                )
             };
             if !remote.is_empty() && !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
@@ -394,9 +395,10 @@ fn progress_text(m: &MigrationView) -> String {
             0 => String::new(),
             us => format!(" · guest writes delayed {}", output::micros(us)),
         };
-        let rate = match m.stopped {
-            true => String::new(),
-            false => format!(" · {}/s", output::bytes(disks.rate_bytes_s)),
+        let rate = if m.stopped {
+            String::new()
+        } else {
+            format!(" · {}/s", output::bytes(disks.rate_bytes_s))
         };
         return format!(
             "{eta}{} · left {} of {}{rate}{waited}",

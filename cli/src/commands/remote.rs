@@ -313,12 +313,13 @@ fn describe(remote: &RemoteView) -> String {
         may_use(remote.allowance.as_ref(), name)
     ));
     if remote.load.is_some() {
-        lines.push(match accepts(remote.granted.as_ref()) {
-            true => format!(
+        lines.push(if accepts(remote.granted.as_ref()) {
+            format!(
                 "VMs sent to {name} {}",
                 may_use(remote.granted.as_ref(), name)
-            ),
-            false => format!("{name} accepts no VMs from this cluster"),
+            )
+        } else {
+            format!("{name} accepts no VMs from this cluster")
         });
     }
     if !remote.shared_volumes.is_empty() {

@@ -199,9 +199,10 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
         ));
     }
     // Each node counts failures on its own, so none knows whether the account was locked.
-    let verb = match args.unlock {
-        true => "cleared any failed sign-ins of",
-        false => "changed",
+    let verb = if args.unlock {
+        "cleared any failed sign-ins of"
+    } else {
+        "changed"
     };
     c.print(&user, format!("✔ {verb} {}", summary(&user)))
 }

@@ -70,9 +70,10 @@ impl fmt::Display for Liveness {
             (false, "") => write!(f, "its serial console is silent"),
             (false, line) => write!(f, "its console has no prompt, and last printed `{line}`"),
         }?;
-        match self.writes {
-            true => write!(f, "; its writes reach the storage server"),
-            false => write!(f, "; it wrote nothing meanwhile"),
+        if self.writes {
+            write!(f, "; its writes reach the storage server")
+        } else {
+            write!(f, "; it wrote nothing meanwhile")
         }
     }
 }

@@ -70,9 +70,10 @@ fn extend_object(object: &mut Mapping) -> serde_json::Result<()> {
     if let Some(measured) = object.get("measured").and_then(Value::as_bool) {
         let field = |name: &str| Some((Value::from(name), object.get(name)?.clone()));
         let summary: Mapping = SUMMARY.into_iter().filter_map(field).collect();
-        let summary = match measured {
-            true => serde_json::to_string(&summary)?,
-            false => String::new(),
+        let summary = if measured {
+            serde_json::to_string(&summary)?
+        } else {
+            String::new()
         };
         object.insert("summary_json".into(), summary.into());
     }

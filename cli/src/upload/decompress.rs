@@ -42,9 +42,10 @@ pub fn without_suffix(path: &Path) -> PathBuf {
             .iter()
             .any(|suffix| it.eq_ignore_ascii_case(suffix))
     };
-    match path.extension().is_some_and(is_suffix) {
-        true => path.with_extension(""),
-        false => path.to_owned(),
+    if path.extension().is_some_and(is_suffix) {
+        path.with_extension("")
+    } else {
+        path.to_owned()
     }
 }
 

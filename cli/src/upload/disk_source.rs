@@ -103,9 +103,10 @@ fn read(local: &LocalImage, offset: u64) -> std::io::Result<Vec<DiskChunk>> {
     let range = local.image.next_data(offset)?;
     let is_last = range.end == local.image.size_bytes();
     if range.is_empty() {
-        return Ok(vec![match is_last {
-            true => hole(local.disk_bytes()),
-            false => hole(range.end),
+        return Ok(vec![if is_last {
+            hole(local.disk_bytes())
+        } else {
+            hole(range.end)
         }]);
     }
     // The disk may be longer than the image.

@@ -152,9 +152,10 @@ fn open_image(path: &Path, declared: Option<ImageFormat>) -> Result<DiskImage, O
     }
     let open = |copy: &Path, original: &Path| {
         let layout = Layout::of_copy(copy, original, declared)?;
-        match layout.needs_conversion() {
-            true => convert::convert(&layout),
-            false => Ok(DiskImage::of(&layout)?),
+        if layout.needs_conversion() {
+            convert::convert(&layout)
+        } else {
+            Ok(DiskImage::of(&layout)?)
         }
     };
     let Some((compression, file)) = compressed(path, declared)? else {

@@ -202,9 +202,10 @@ fn describe_group(state: &ClusterState, hosts: &[CpuHost<'_>]) -> CpuGroup {
         pc: &pc,
         baseline: Some(baseline),
     };
-    (group.model, group.extras) = match request.is_exact_on(first) {
-        true => (cpu.model.to_owned(), cpu.extras),
-        false => ("max".to_owned(), CpuExtras::default()),
+    (group.model, group.extras) = if request.is_exact_on(first) {
+        (cpu.model.to_owned(), cpu.extras)
+    } else {
+        ("max".to_owned(), CpuExtras::default())
     };
     group
 }

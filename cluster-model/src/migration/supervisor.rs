@@ -110,9 +110,10 @@ fn verdict(
         return None;
     }
     // A new leader has not heard from the source yet, so the wall clock says nothing about an active migration's progress.
-    let took_ms = match migration.is_active() {
-        true => stalled_ms.unwrap_or(seen_ms),
-        false => wall_ms.saturating_sub(since_ms).max(seen_ms),
+    let took_ms = if migration.is_active() {
+        stalled_ms.unwrap_or(seen_ms)
+    } else {
+        wall_ms.saturating_sub(since_ms).max(seen_ms)
     };
     (took_ms > limit_ms).then(|| {
         format!(

@@ -49,12 +49,13 @@ pub fn ignored_options(
         !vm.hotplug.added.dimms_mib.is_empty() || vm.spec.compute().numa_nodes > Some(1);
     if has_several_ram_blocks && qemu.is_some_and(|facts| !facts.qemu.kvm) {
         let limit_ms = asked.in_force(vm, state).blackout_max_ms();
-        let advice = match limit_ms < SUGGESTED_DOWNTIME_MS {
-            true => format!(
+        let advice = if limit_ms < SUGGESTED_DOWNTIME_MS {
+            format!(
                 "; allow a longer downtime: clusterctl vm set {} --downtime-max-ms {SUGGESTED_DOWNTIME_MS}",
                 vm.name
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         ignored.push(format!(
             "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which is aborted soon after the maximum downtime of {limit_ms} ms{advice}"

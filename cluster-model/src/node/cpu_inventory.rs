@@ -96,9 +96,10 @@ impl CpuInventory {
         names.extend(self.host.keys().map(String::as_str).chain(["pmu"]));
         let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
         // KVM emulates some of the other vendor's controls, depending on its version.
-        let (controls, foreign) = match self.amd {
-            true => (AMD_CONTROLS, INTEL_CONTROLS),
-            false => (INTEL_CONTROLS, AMD_CONTROLS),
+        let (controls, foreign) = if self.amd {
+            (AMD_CONTROLS, INTEL_CONTROLS)
+        } else {
+            (INTEL_CONTROLS, AMD_CONTROLS)
         };
         let is_immunity = |name: &str| name.ends_with("-no") || is_listed(IMMUNITIES, name);
         let is_dropped = |name: &str| {

@@ -72,9 +72,10 @@ impl Controller {
         };
         for operation in state.open_operations().filter(|it| !it.task.needs_client()) {
             if let Some(runner) = operation.runner {
-                let counts = match fills::is_fill(operation) {
-                    true => &mut look.fills,
-                    false => &mut look.copies,
+                let counts = if fills::is_fill(operation) {
+                    &mut look.fills
+                } else {
+                    &mut look.copies
                 };
                 *counts.entry(runner).or_default() += 1;
             }
@@ -243,9 +244,10 @@ impl ControlPass<'_> {
             Task::Fill { .. } => self.fill(operation, vm, waited_ms),
             Task::Apply { .. } => {
                 let grows = vm.disks.iter().any(|disk| disk.grows_to.is_some());
-                match grows && vm.ownership.owner.is_some() {
-                    true => Next::Progress("a disk has not grown yet; the resize continues"),
-                    false => Next::End(Ending::Succeeded("updated".into())),
+                if grows && vm.ownership.owner.is_some() {
+                    Next::Progress("a disk has not grown yet; the resize continues")
+                } else {
+                    Next::End(Ending::Succeeded("updated".into()))
                 }
             }
             Task::Restore { .. } if vm.desired == Desired::Running => {
@@ -310,9 +312,10 @@ impl ControlPass<'_> {
         let is_up = |node: &&Node| node.liveness == Liveness::Up && node.role != NodeRole::Witness;
         let runner = operation.runner.and_then(|node| state.nodes.get(&node));
         if runner.filter(is_up).is_some() {
-            return Next::Progress(match operation.task.needs_client() {
-                true => "the client stopped transferring data",
-                false => "the storage does not respond",
+            return Next::Progress(if operation.task.needs_client() {
+                "the client stopped transferring data"
+            } else {
+                "the storage does not respond"
             });
         }
         let Some(volumes) = self.volumes(operation) else {
@@ -410,9 +413,10 @@ fn shutdown(
 ) -> Next {
     let name = &vm.name;
     if vm.desired == Desired::Stopped && vm.ownership.owner.is_none() {
-        let summary = match operation.forced {
-            true => "did not shut down in time, and was powered off",
-            false => "shut down",
+        let summary = if operation.forced {
+            "did not shut down in time, and was powered off"
+        } else {
+            "shut down"
         };
         return Next::End(Ending::Succeeded(summary.into()));
     }

@@ -130,9 +130,10 @@ impl HeartbeatWatch {
         if state.scheduling.disarmed.is_some() {
             return None;
         }
-        let silence_ns = match isolation.is_alive {
-            true => ISOLATED_SILENCE_NS,
-            false => SILENCE_NS,
+        let silence_ns = if isolation.is_alive {
+            ISOLATED_SILENCE_NS
+        } else {
+            SILENCE_NS
         };
         let is_observable = heartbeat_volumes(state, node).next().is_some();
         let is_alive = is_observable && self.is_alive(silence_ns).unwrap_or(isolation.is_alive);
@@ -146,9 +147,10 @@ impl HeartbeatWatch {
                 since: isolation.since,
                 is_alive,
                 release: taken.map(|vm| vm.id).collect(),
-                why: Why::rule(rule.unwrap_or(match is_alive {
-                    true => "the node writes its heartbeat to shared storage",
-                    false => "the node's heartbeat on shared storage has stopped",
+                why: Why::rule(rule.unwrap_or(if is_alive {
+                    "the node writes its heartbeat to shared storage"
+                } else {
+                    "the node's heartbeat on shared storage has stopped"
                 })),
             })
         })
@@ -157,9 +159,10 @@ impl HeartbeatWatch {
     /// `None` if the reads show nothing yet.
     fn is_alive(&self, silence_ns: u64) -> Option<bool> {
         let has_stopped = |reads: &Reads| reads.span_after(self.changed_ns) >= silence_ns;
-        match self.volumes.values().any(has_stopped) {
-            true => Some(false),
-            false => self.changed_ns.map(|_| true),
+        if self.volumes.values().any(has_stopped) {
+            Some(false)
+        } else {
+            self.changed_ns.map(|_| true)
         }
     }
 
@@ -181,14 +184,13 @@ impl HeartbeatWatch {
         let volumes = (vm.disks.iter()).filter_map(|disk| state.volumes.get(&disk.volume));
         let own = volumes.filter(|volume| volume.takes_heartbeats());
         let own: Vec<&Reads> = (own.map(|it| self.volumes.get(&it.id))).collect::<Option<_>>()?;
-        let has_stopped = match own.is_empty() {
+        let has_stopped = if own.is_empty() {
             // A device has no room for heartbeats, so only another volume can show that its VM runs.
-            true => {
-                let was_seen = running_ns.is_some()
-                    || (vm.ownership.owner).is_some_and(|node| state.is_isolated(node));
-                !was_seen || self.volumes.values().any(omits)
-            }
-            false => own.into_iter().all(omits),
+            let was_seen = running_ns.is_some()
+                || (vm.ownership.owner).is_some_and(|node| state.is_isolated(node));
+            !was_seen || self.volumes.values().any(omits)
+        } else {
+            own.into_iter().all(omits)
         };
         if has_stopped {
             return Some("no heartbeat on shared storage shows that the VM runs");

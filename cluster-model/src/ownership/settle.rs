@@ -82,9 +82,10 @@ impl ClusterState {
     /// Returns the volume's settle time after a node loss, excluding per-VM measurements.
     pub fn settle_ms_after_loss(&self, volume: &Volume) -> u32 {
         let known = volume.settle_ms(&self.settings);
-        match self.has_watchdogs(volume) {
-            true => known.max(TAKEOVER_MS),
-            false => known,
+        if self.has_watchdogs(volume) {
+            known.max(TAKEOVER_MS)
+        } else {
+            known
         }
     }
 
@@ -97,17 +98,20 @@ impl ClusterState {
             .iter()
             .filter_map(|disk| self.volumes.get(&disk.volume));
         let after_loss = volumes
-            .map(|volume| match volume.fence.is_enforced() {
-                true => self
-                    .settle_ms_after_loss(volume)
-                    .max(storage_lease::WAIT_MS),
-                false => self.settle_ms_after_loss(volume),
+            .map(|volume| {
+                if volume.fence.is_enforced() {
+                    self.settle_ms_after_loss(volume)
+                        .max(storage_lease::WAIT_MS)
+                } else {
+                    self.settle_ms_after_loss(volume)
+                }
             })
             .max();
         // The last disk may have been unplugged during a storage lease.
-        let without_disks = match self.scheduling.had_storage_leases {
-            true => storage_lease::WAIT_MS,
-            false => 0,
+        let without_disks = if self.scheduling.had_storage_leases {
+            storage_lease::WAIT_MS
+        } else {
+            0
         };
         Settle {
             ms: settle.ms.max(after_loss.unwrap_or(without_disks).into()),

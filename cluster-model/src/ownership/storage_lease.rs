@@ -37,9 +37,10 @@ const TURN_MS: u64 = 15_000;
 /// that nobody holds. Otherwise a VM that is not restarted would run on there. `waited_ms` is the time since this node
 /// first saw the former owner's record.
 pub fn is_turn_to_revoke(state: &ClusterState, vm: &Vm, me: NodeId, waited_ms: u64) -> bool {
-    let head_start_ms = match vm.desired == Desired::Running && !vm.is_held() {
-        true => FAILOVER_HEAD_START_MS,
-        false => 0,
+    let head_start_ms = if vm.desired == Desired::Running && !vm.is_held() {
+        FAILOVER_HEAD_START_MS
+    } else {
+        0
     };
     let able = state.revokers(vm);
     let turn = waited_ms.checked_sub(head_start_ms).map(|ms| ms / TURN_MS);

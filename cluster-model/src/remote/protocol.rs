@@ -205,13 +205,14 @@ fn end_export(state: &ClusterState, migration: MigrationId) -> Command {
     let export = state.remotes.exports.get(&migration);
     let is_revived =
         export.is_some_and(|it| state.remotes.is_recovered(it) && it.record().is_some());
-    match is_revived && state.level < COMPARED_RECORDS {
-        true => RemoteCommand::Resolve {
+    if is_revived && state.level < COMPARED_RECORDS {
+        RemoteCommand::Resolve {
             migration,
             keep: false,
             force: false,
-        },
-        false => RemoteCommand::Forget { migration },
+        }
+    } else {
+        RemoteCommand::Forget { migration }
     }
     .into()
 }
@@ -515,9 +516,10 @@ pub fn own_load(state: &ClusterState) -> Load {
 fn status(state: &ClusterState, cluster: &str) -> Option<Status> {
     let allowance = state.remotes.peer(cluster)?.1.allowance.clone();
     let used_mib: u64 = (state.received_from(cluster).map(|vm| vm.spec.memory_mib)).sum();
-    let allowed_mib = match allowance.volumes.is_empty() {
-        true => 0,
-        false => allowance.memory_mib.unwrap_or(u64::MAX),
+    let allowed_mib = if allowance.volumes.is_empty() {
+        0
+    } else {
+        allowance.memory_mib.unwrap_or(u64::MAX)
     };
     let mut load = own_load(state);
     load.spare_memory_mib = (load.spare_memory_mib).min(allowed_mib.saturating_sub(used_mib));

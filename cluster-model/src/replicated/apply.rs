@@ -117,9 +117,10 @@ impl ClusterState {
         safeguards: Safeguards,
     ) -> Reply {
         let _storing = store_at(self.level);
-        let sanitized = match self.level >= STORED_FACTS {
-            true => encoding::sanitized(envelope),
-            false => None,
+        let sanitized = if self.level >= STORED_FACTS {
+            encoding::sanitized(envelope)
+        } else {
+            None
         };
         let reply = self.apply_entry(index, sanitized.as_ref().unwrap_or(envelope), safeguards);
         self.vms.reindex();

@@ -105,9 +105,10 @@ impl CpuFlags {
         if self.0.insert(name.to_owned(), removed.is_none()) == Some(removed.is_some()) {
             return Err(CpuSyntaxError::Conflict(name.to_owned()));
         }
-        match self.0.len() > FLAGS_MAX {
-            true => Err(CpuSyntaxError::TooMany),
-            false => Ok(()),
+        if self.0.len() > FLAGS_MAX {
+            Err(CpuSyntaxError::TooMany)
+        } else {
+            Ok(())
         }
     }
 }
@@ -138,9 +139,12 @@ impl FromStr for CpuBaseline {
         let model = words.next_if(|word| !word.starts_with(['+', '-']) && !word.contains('='));
         let model = model.filter(|model| !model.eq_ignore_ascii_case("auto"));
         // Without a version, QEMU selects the first.
-        let model = model.map(|model| match model.to_ascii_lowercase().contains("-v") {
-            true => model.to_owned(),
-            false => format!("{model}-v1"),
+        let model = model.map(|model| {
+            if model.to_ascii_lowercase().contains("-v") {
+                model.to_owned()
+            } else {
+                format!("{model}-v1")
+            }
         });
         if let Some(model) = model.as_ref().filter(|model| !is_cpu_name(model)) {
             return Err(CpuSyntaxError::Model(excerpt(model)));

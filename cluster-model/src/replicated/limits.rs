@@ -167,9 +167,10 @@ pub fn check_disk_options(
     let fits = |serial: &str| {
         (1..=bytes_max).contains(&serial.len()) && serial.chars().all(is_serial_character)
     };
-    match serial.is_none_or(fits) {
-        true => Ok(()),
-        false => out(field + ".serial", text!(InvalidSerial, bytes_max)),
+    if serial.is_none_or(fits) {
+        Ok(())
+    } else {
+        out(field + ".serial", text!(InvalidSerial, bytes_max))
     }
 }
 

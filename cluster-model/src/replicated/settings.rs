@@ -319,10 +319,10 @@ impl Settings {
     #[must_use]
     pub fn for_new_cluster(self) -> Settings {
         let timing = |it: &Settings| (it.heartbeat_ms, it.freeze_ms, it.lost_ms);
-        let (heartbeat_ms, freeze_ms, lost_ms) = match timing(&self) == timing(&Settings::default())
-        {
-            true => (500, 3_000, 4_000),
-            false => timing(&self),
+        let (heartbeat_ms, freeze_ms, lost_ms) = if timing(&self) == timing(&Settings::default()) {
+            (500, 3_000, 4_000)
+        } else {
+            timing(&self)
         };
         Settings {
             heartbeat_ms,

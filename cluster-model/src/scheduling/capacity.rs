@@ -104,9 +104,10 @@ fn within_reserve<'s>(
     let (mut fits, mut too_many) = (0, spread.len() + 1);
     while too_many - fits > 1 {
         let count = fits.midpoint(too_many);
-        match is_short(&with(fleet, count)) {
-            true => too_many = count,
-            false => fits = count,
+        if is_short(&with(fleet, count)) {
+            too_many = count
+        } else {
+            fits = count
         }
         fleet.undo(&spread[..count]);
     }

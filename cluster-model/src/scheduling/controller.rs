@@ -178,9 +178,10 @@ impl Optimizer {
                 AlertKind::RuleViolated(rule) => state.rules.contains_key(rule),
                 _ => continue,
             };
-            let condition = match can_recur {
-                true => Condition::Absent,
-                false => Condition::Obsolete,
+            let condition = if can_recur {
+                Condition::Absent
+            } else {
+                Condition::Obsolete
             };
             conditions.insert(alert.kind.clone(), condition);
         }

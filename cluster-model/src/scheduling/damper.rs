@@ -182,9 +182,10 @@ impl History {
     }
 
     fn is_forgotten(&self, steady_ms: u64) -> bool {
-        let memory_ms = match self.was_raised {
-            true => MEMORY_MS,
-            false => UNRAISED_MEMORY_MS,
+        let memory_ms = if self.was_raised {
+            MEMORY_MS
+        } else {
+            UNRAISED_MEMORY_MS
         };
         !self.holds && self.age_ms(steady_ms) >= memory_ms
     }

@@ -233,9 +233,10 @@ impl<'s> Fleet<'s> {
         let (Some(vm), Some(at)) = (self.state.vms.get(&vm), self.position(node)) else {
             return;
         };
-        match migration.is_export() {
-            true => self.hosts[at].used.moves_out += 1,
-            false => self.hosts[at].used.moves_in += 1,
+        if migration.is_export() {
+            self.hosts[at].used.moves_out += 1
+        } else {
+            self.hosts[at].used.moves_in += 1
         }
         if migration.is_import() && migration.is_live() {
             self.add(&self.item(vm), at);
@@ -332,9 +333,10 @@ impl<'s> Fleet<'s> {
 }
 
 fn offered_mib(state: &ClusterState, observed: &Observed, node: &Node) -> u64 {
-    match observed.is_short_of_memory(state, node) {
-        true => state.memory_physical_mib(node),
-        false => state.memory_limit_mib(node),
+    if observed.is_short_of_memory(state, node) {
+        state.memory_physical_mib(node)
+    } else {
+        state.memory_limit_mib(node)
     }
 }
 

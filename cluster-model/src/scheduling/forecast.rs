@@ -241,9 +241,10 @@ impl Forecast {
         let bytes_s = limited(bytes_s, work.uncompressed(work.limit_bytes_s)).max(1);
         let dirty_bytes_s = work.dirty_bytes_s.min(bytes_s / 100 * DIRTY_PERCENT_MAX);
         let copy_ms = u128::from(work.bytes) * 1_000 / u128::from(bytes_s - dirty_bytes_s);
-        let assumed_ms = match work.is_qemu {
-            true => ASSUMED_QEMU_SETUP_MS,
-            false => ASSUMED_BUILT_IN_SETUP_MS,
+        let assumed_ms = if work.is_qemu {
+            ASSUMED_QEMU_SETUP_MS
+        } else {
+            ASSUMED_BUILT_IN_SETUP_MS
         };
         self.setup_ms
             .unwrap_or(assumed_ms)

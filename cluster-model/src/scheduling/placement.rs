@@ -249,9 +249,10 @@ pub(crate) fn explain_choice(
         .take(WHY_NODES_MAX)
         .map(|at| fleet.hosts[at].node.name.as_str())
         .collect();
-    match cut_off.is_empty() {
-        true => why,
-        false => why.with("uplink down on", cut_off.join(", ")),
+    if cut_off.is_empty() {
+        why
+    } else {
+        why.with("uplink down on", cut_off.join(", "))
     }
 }
 

@@ -58,9 +58,10 @@ impl ClusterState {
 
     /// Returns the sentence that must precede advice to forget or acquire a VM, if the format level is too low for that.
     pub fn level_advice(&self) -> &'static str {
-        match self.level >= OWNER_RECORDS {
-            true => "",
-            false => "First raise the format level: clusterctl cluster upgrade finalize. ",
+        if self.level >= OWNER_RECORDS {
+            ""
+        } else {
+            "First raise the format level: clusterctl cluster upgrade finalize. "
         }
     }
 
@@ -251,9 +252,10 @@ impl ClusterState {
         // Two clusters count independently, so the other one's token can be below this counter. It is always above the
         // VM's token, which only the token of a migration's destination can be too.
         let is_migrating = is_quiet || self.open_migration(vm.id).is_some();
-        let newest = match self.has_shared_disk(vm) && !is_migrating {
-            true => vm.ownership.token,
-            false => self.token_last,
+        let newest = if self.has_shared_disk(vm) && !is_migrating {
+            vm.ownership.token
+        } else {
+            self.token_last
         };
         self.level >= ASKS_FOR_DISKS && found > newest
     }

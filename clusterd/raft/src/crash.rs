@@ -100,9 +100,10 @@ fn run_seed(seed: u64, mutant: Option<Mutant>, counts: &mut Counts) -> Result<()
     for operation in first..operations {
         // Mostly crashes, sometimes a disk that fails.
         let fails = (seed + operation).is_multiple_of(4);
-        let plan = match fails {
-            true => Plan::Fail(operation),
-            false => Plan::Crash(operation),
+        let plan = if fails {
+            Plan::Fail(operation)
+        } else {
+            Plan::Crash(operation)
         };
         let mut world = World::new(seed, mutant);
         world.plan(plan);
@@ -142,9 +143,10 @@ fn again(world: &World, seed: u64, counts: &mut Counts) -> Result<(), String> {
         let at = |what: String| format!("{plan:?} in round {round}: {what}");
         world.live(steps).map_err(at)?;
         let seed = world.below(u64::MAX);
-        world = match round < 2 && world.chance(3) {
-            true => world.after_kill(seed),
-            false => world.after_power_loss(seed),
+        world = if round < 2 && world.chance(3) {
+            world.after_kill(seed)
+        } else {
+            world.after_power_loss(seed)
         };
     }
     Ok(())

@@ -191,9 +191,10 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                                 format!("{error} (entry {index})"),
                             ))
                         })?;
-                        let state = match commands.is_empty() {
-                            true => self.buffer.next(),
-                            false => Arc::make_mut(&mut self.buffer.back),
+                        let state = if commands.is_empty() {
+                            self.buffer.next()
+                        } else {
+                            Arc::make_mut(&mut self.buffer.back)
                         };
                         let reply = state.apply(index, &command);
                         commands.push((index, command));

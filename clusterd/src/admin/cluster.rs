@@ -148,9 +148,10 @@ impl AdminService {
         let not_tolerated = self
             .plan(move |state| admission::assess(state, &observed).one_loss)
             .await?;
-        let not_tolerated = match quorum {
-            true => not_tolerated,
-            false => Some("there is no quorum".to_owned()),
+        let not_tolerated = if quorum {
+            not_tolerated
+        } else {
+            Some("there is no quorum".to_owned())
         };
         let suspect = |node: &NodeId| soft.nodes.get(node).is_some_and(|known| known.suspect);
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;

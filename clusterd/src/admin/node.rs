@@ -208,9 +208,10 @@ impl AdminService {
             .stranded_without(node.id)
             .map(|vm| vm.name.to_string())
             .collect();
-        let left: Vec<&Vm> = match state.remotes.drains.contains_key(&node.id) {
-            true => state.leaving_with(node.id).collect(),
-            false => state.owned_by(node.id).collect(),
+        let left: Vec<&Vm> = if state.remotes.drains.contains_key(&node.id) {
+            state.leaving_with(node.id).collect()
+        } else {
+            state.owned_by(node.id).collect()
         };
         status.state = match (node.duty, drain.ended_at_ms) {
             (MaintenanceState::Drained, _)
@@ -303,9 +304,10 @@ impl AdminService {
         let state = self.cluster_state()?;
         let node = node_named(&state, &request.node)?.clone();
         // Fetch the reports before any change, so that the reply shows the leader's actual plan.
-        let observed = match request.failback {
-            true => self.backend.observed().await?,
-            false => Observed::default(),
+        let observed = if request.failback {
+            self.backend.observed().await?
+        } else {
+            Observed::default()
         };
         let command = Command::Uncordon {
             node: node.id,

@@ -47,11 +47,12 @@ fn peer_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Peer, Statu
     let mut peers = state.remotes.peers.iter();
     let found = peers.find(|(name, peer)| name.as_str() == text || peer.identity.id == text);
     let mut invited = state.remotes.invitations.keys();
-    found.map(|(_, peer)| peer).ok_or_else(|| match invited.any(|name| name.as_str() == text) {
-        true => refused(format!(
+    found.map(|(_, peer)| peer).ok_or_else(|| if invited.any(|name| name.as_str() == text) {
+        refused(format!(
             "{text} is not paired yet; run the command that `remote add` printed on that cluster"
-        )),
-        false => not_found(state, "remote", text),
+        ))
+    } else {
+        not_found(state, "remote", text)
     })
 }
 

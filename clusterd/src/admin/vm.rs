@@ -184,9 +184,12 @@ impl AdminService {
             .backend
             .soft_of(&vms.iter().map(|vm| vm.id).collect::<Vec<_>>())
             .await;
-        let views = vms.into_iter().map(|vm| match request.name.is_empty() {
-            true => views::vm(&state, &soft, vm),
-            false => views::single_vm(&state, &soft, vm),
+        let views = vms.into_iter().map(|vm| {
+            if request.name.is_empty() {
+                views::vm(&state, &soft, vm)
+            } else {
+                views::single_vm(&state, &soft, vm)
+            }
         });
         let mut vms: Vec<_> = views.collect();
         if state.hides_user_data_from(principal.who()) {

@@ -35,12 +35,13 @@ impl Executor {
             return Ok(());
         };
         let (key, is_claimed) = (import.key, token != Token::NONE);
-        let request = match is_claimed {
-            true => Request::Commit { key, token },
-            false => Request::Abort {
+        let request = if is_claimed {
+            Request::Commit { key, token }
+        } else {
+            Request::Abort {
                 key,
                 reason: "its daemon restarted, or its storage did not acknowledge the claim".into(),
-            },
+            }
         };
         let asked = Outgoing {
             cluster: import.cluster.clone(),

@@ -35,9 +35,10 @@ impl Executor {
             (Some(from), Some(to)) => from.incarnation == to.incarnation,
             _ => migration.remote.as_ref().is_some_and(|it| it.is_same_host),
         };
-        let source = match migration.options.is_in_place() {
-            true => Some(progress.clone()),
-            false => self.ask_source(migration).await,
+        let source = if migration.options.is_in_place() {
+            Some(progress.clone())
+        } else {
+            self.ask_source(migration).await
         };
         let handover = self.context.measured.of(id).handover;
         let mut summary = put_together(source.as_ref(), &progress, &handover, same_host);
@@ -88,9 +89,12 @@ impl Executor {
         let find = || {
             let table = monitors.table().borrow().clone();
             let mut of_vm = table.values().filter(|monitor| monitor.vm() == vm);
-            let found = of_vm.find(|monitor| match in_place {
-                true => monitor.migration() == Some(id),
-                false => monitor.incoming == Some(id),
+            let found = of_vm.find(|monitor| {
+                if in_place {
+                    monitor.migration() == Some(id)
+                } else {
+                    monitor.incoming == Some(id)
+                }
             })?;
             Some((found.nonce(), found.status.migration.clone()?))
         };

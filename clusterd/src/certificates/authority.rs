@@ -394,9 +394,10 @@ impl IssuingKey {
             now_ms,
         )?;
         let intermediate = Issuer::new(intermediate, &self.intermediate);
-        let issuer_pem = match self.has_intermediate() {
-            true => issuing()?.signed_by(&self.key, &intermediate)?.pem(),
-            false => String::new(),
+        let issuer_pem = if self.has_intermediate() {
+            issuing()?.signed_by(&self.key, &intermediate)?.pem()
+        } else {
+            String::new()
         };
         let leaf = params.signed_by(key, &Issuer::new(issuing()?, &self.key))?;
         Ok(Certified {

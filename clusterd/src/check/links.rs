@@ -116,13 +116,14 @@ fn networks(probed: &[Probed<'_>]) -> Vec<Finding> {
     };
     let findings = silent.iter().map(|(network, silent)| {
         let name = format!("cluster network {network}");
-        match silent.is_empty() {
-            true => Finding::ok(name, detail),
-            false => Finding::warning(
+        if silent.is_empty() {
+            Finding::ok(name, detail)
+        } else {
+            Finding::warning(
                 name,
                 format!("no answer from {}", silent.join(", ")),
                 "check the link, and allow that port in the firewalls of all nodes",
-            ),
+            )
         }
     });
     findings.collect()

@@ -80,9 +80,10 @@ pub async fn check(
         Some(state.memory_committed_mib(me.node)),
     );
     // No VM migrates to or from a witness, so its CPU need not match.
-    let others = match is_witness(&state, me.node) {
-        true => Vec::new(),
-        false => cpus(&state, me.node),
+    let others = if is_witness(&state, me.node) {
+        Vec::new()
+    } else {
+        cpus(&state, me.node)
     };
     findings.push(super::cpu(&facts.cpu, &others));
     if state.level >= DISK_BOOTS && !is_witness(&state, me.node) {

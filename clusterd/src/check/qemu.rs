@@ -56,13 +56,14 @@ pub(super) fn judge(now: Result<&QemuFacts, &String>, registered: Option<&QemuFa
         facts.qemu,
         has.join(", ")
     );
-    match facts.qemu.kvm {
-        true => Finding::ok(NAME, detail),
-        false => Finding::warning(
+    if facts.qemu.kvm {
+        Finding::ok(NAME, detail)
+    } else {
+        Finding::warning(
             NAME,
             detail,
             "guest CPUs are emulated, which is slow; enable VT-x or AMD-V on this host, and check qemu-accel in clusterd.toml",
-        ),
+        )
     }
 }
 

@@ -65,12 +65,13 @@ pub(super) fn tls_names(names: Vec<String>) -> Result<Vec<String>, ConfigError> 
     }
     let check = |name: String| {
         let bare = name.trim().trim_matches(['[', ']']).trim_end_matches('.');
-        match tls_names::is_valid(bare) {
-            true => Ok(bare.to_ascii_lowercase()),
-            false => Err(invalid(
+        if tls_names::is_valid(bare) {
+            Ok(bare.to_ascii_lowercase())
+        } else {
+            Err(invalid(
                 "tls-names",
                 format!("{name:?} is not a DNS name or IP address; omit any port or wildcard"),
-            )),
+            ))
         }
     };
     names.into_iter().map(check).collect()

@@ -58,9 +58,10 @@ fn sequence(der: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 fn time_ms(der: &[u8]) -> Option<u64> {
     let seconds = yasna::parse_der(der, |time| {
-        Ok(match time.lookahead_tag()? == TAG_UTCTIME {
-            true => time.read_utctime()?.datetime().unix_timestamp(),
-            false => time.read_generalized_time()?.datetime().unix_timestamp(),
+        Ok(if time.lookahead_tag()? == TAG_UTCTIME {
+            time.read_utctime()?.datetime().unix_timestamp()
+        } else {
+            time.read_generalized_time()?.datetime().unix_timestamp()
         })
     });
     Some(u64::try_from(seconds.ok()?).unwrap_or(0) * 1_000)

@@ -28,9 +28,10 @@ impl GuestPath {
             return Err(Error::Escape);
         }
         self.0.push(name);
-        match self.0.iter().map(|name| 1 + name.len()).sum::<usize>() > BYTES_MAX {
-            true => Err(Error::LongPath),
-            false => Ok(self),
+        if self.0.iter().map(|name| 1 + name.len()).sum::<usize>() > BYTES_MAX {
+            Err(Error::LongPath)
+        } else {
+            Ok(self)
         }
     }
 

@@ -128,9 +128,10 @@ async fn complete(
     };
     let mut client = client(member, to)?;
     let unknown = in_time(client.compare_tracks(request)).await?.unknown;
-    let mut keys: Vec<Key> = match all {
-        true => history.lock().keys(),
-        false => Vec::from_iter(unknown.iter().filter_map(|it| digests.get(it).copied())),
+    let mut keys: Vec<Key> = if all {
+        history.lock().keys()
+    } else {
+        Vec::from_iter(unknown.iter().filter_map(|it| digests.get(it).copied()))
     };
     keys.retain(|key| key.source == source);
     while !keys.is_empty() {

@@ -138,9 +138,10 @@ pub(crate) async fn fetch_key(
     let asks: Vec<_> = nodes
         .map(|it| Box::pin(ask(dialer, &it.address, volume, account)))
         .collect();
-    let key = match asks.is_empty() {
-        true => None,
-        false => select_ok(asks).await.ok().map(|(key, _)| key),
+    let key = if asks.is_empty() {
+        None
+    } else {
+        select_ok(asks).await.ok().map(|(key, _)| key)
     };
     let kept = key.map(|key| cert_store.keep_account_key(key, |it| is_used(state, it)));
     if let Some(Err(error)) = &kept {

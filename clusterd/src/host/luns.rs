@@ -185,9 +185,10 @@ fn changes(sent: Option<&Sent>, now: &Sent, is_needed: bool) -> Option<Vec<Attac
     let is_same =
         sent.map(Sent::len) == Some(now.len()) && now.iter().all(|(id, it)| is_known(id, it));
     let luns = now.iter().map(|(id, entry)| AttachedLun {
-        record: match is_known(id, entry) {
-            true => Default::default(),
-            false => serde_json::to_vec(&entry.1).unwrap_or_default(),
+        record: if is_known(id, entry) {
+            Default::default()
+        } else {
+            serde_json::to_vec(&entry.1).unwrap_or_default()
         },
         ..entry.0.clone()
     });
@@ -195,9 +196,10 @@ fn changes(sent: Option<&Sent>, now: &Sent, is_needed: bool) -> Option<Vec<Attac
 }
 
 async fn answer(me: NodeId, log: Log, call: LunCall) -> LunAnswer {
-    let error = match call.step.is_empty() {
-        true => log.raft.read_index().await.err().map(|it| it.to_string()),
-        false => match serde_json::from_slice(&call.step) {
+    let error = if call.step.is_empty() {
+        log.raft.read_index().await.err().map(|it| it.to_string())
+    } else {
+        match serde_json::from_slice(&call.step) {
             Ok(step) => {
                 let (volume, key) = (VolumeId(call.volume), HostKey(call.key));
                 let proposed = log.propose_own(Command::Lun {
@@ -209,7 +211,7 @@ async fn answer(me: NodeId, log: Log, call: LunCall) -> LunAnswer {
                 proposed.await.err().map(|it| it.to_string())
             }
             Err(error) => Some(error.to_string()),
-        },
+        }
     };
     LunAnswer {
         call: call.id,

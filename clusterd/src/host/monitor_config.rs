@@ -240,10 +240,7 @@ fn nics(
     (node, token): (NodeId, Token),
     bridges: &BTreeMap<String, String>,
 ) -> Vec<MachineNic> {
-    let nics = match vm.exported {
-        true => &[][..],
-        false => &vm.spec.nics,
-    };
+    let nics = if vm.exported { &[][..] } else { &vm.spec.nics };
     let has_vlan = |name: &str| {
         let mut networks = state.networks.iter();
         networks.any(|(it, network)| it.as_str() == name && network.vlan.is_some())
@@ -262,9 +259,10 @@ fn nics(
             mtu: nic.mtu,
             link_down: nic.link_down,
             // A network that has since been given a VLAN confines its guests to it.
-            trunks: match has_vlan(&nic.bridge) {
-                true => Default::default(),
-                false => nic.trunks.clone(),
+            trunks: if has_vlan(&nic.bridge) {
+                Default::default()
+            } else {
+                nic.trunks.clone()
             },
             rate_bytes_s: nic.rate_bytes_s,
             slot: nic.slot,

@@ -41,9 +41,10 @@ pub fn addresses_on(networks: &Networks) -> Vec<IpAddr> {
 /// Returns the addresses on which this host receives migrations.
 pub(crate) fn migration_addresses(config: &Config, state: &ClusterState) -> Vec<IpAddr> {
     let networks = state.migration_networks();
-    match networks.none_named() {
-        true => config.migration_listen.clone(),
-        false => addresses_on(&networks),
+    if networks.none_named() {
+        config.migration_listen.clone()
+    } else {
+        addresses_on(&networks)
     }
 }
 
@@ -56,9 +57,10 @@ pub fn link_mbit_s(networks: &Networks, own: IpAddr) -> u32 {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|one| IpAddr::from(one.ip()));
         let address = v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
-        let counts = match networks.none_named() {
-            true => address == own || own.is_unspecified(),
-            false => !networks.of_host(&[address]).is_empty(),
+        let counts = if networks.none_named() {
+            address == own || own.is_unspecified()
+        } else {
+            !networks.of_host(&[address]).is_empty()
         };
         let file = format!("/sys/class/net/{}/speed", interface.interface_name);
         // An unknown speed is negative or unreadable.
@@ -77,12 +79,11 @@ impl OffNetworks {
     pub fn lasts(&self, is_off: bool) -> bool {
         const PATIENCE: Duration = Duration::from_secs(5);
         let mut since = self.0.locked();
-        match is_off {
-            true => since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE,
-            false => {
-                *since = None;
-                false
-            }
+        if is_off {
+            since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+        } else {
+            *since = None;
+            false
         }
     }
 }

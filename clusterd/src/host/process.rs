@@ -23,10 +23,13 @@ pub fn belongs(pid: u32, folder: &Path) -> bool {
 
 /// Whether every thread of `pid` has certainly exited, or the PID was reused. An unreadable process counts as alive.
 pub fn is_gone(pid: u32, folder: &Path) -> bool {
-    let is_alive = command_line(pid).and_then(|line| match line.is_empty() {
-        // The last thread loses its command line before it closes its files, which can flush them.
-        true => is_exiting(pid),
-        false => Ok(names(&line, folder)),
+    let is_alive = command_line(pid).and_then(|line| {
+        if line.is_empty() {
+            // The last thread loses its command line before it closes its files, which can flush them.
+            is_exiting(pid)
+        } else {
+            Ok(names(&line, folder))
+        }
     });
     match is_alive {
         Ok(is_alive) => !is_alive,

@@ -91,9 +91,10 @@ impl San {
                 let _changing = self.changing.locked();
                 self.ports.create(port)?;
             }
-            let timeout = match ports.is_empty() {
-                true => HOST_TIMEOUT,
-                false => LOGIN_TIMEOUT,
+            let timeout = if ports.is_empty() {
+                HOST_TIMEOUT
+            } else {
+                LOGIN_TIMEOUT
             };
             let deadline = Instant::now() + timeout;
             loop {

@@ -66,9 +66,10 @@ pub async fn let_through(
     Ok(LetThroughReply {
         port: offer.port,
         certificate: offer.certificate,
-        ip: match own.is_unspecified() {
-            true => String::new(),
-            false => own.to_string(),
+        ip: if own.is_unspecified() {
+            String::new()
+        } else {
+            own.to_string()
         },
     })
 }

@@ -35,11 +35,12 @@ pub(crate) async fn watch(
             let state = log.state();
             (bridges::used(&state, me), state.settings.uplink_wait_s)
         };
-        let links = match used.is_empty() {
-            true => Ok(Vec::new()),
+        let links = if used.is_empty() {
+            Ok(Vec::new())
+        } else {
             // The kernel blocks the request while another process reconfigures the network.
-            false => (host_util::spawn_blocking(netlink::links).await)
-                .unwrap_or_else(|error| Err(error.into())),
+            (host_util::spawn_blocking(netlink::links).await)
+                .unwrap_or_else(|error| Err(error.into()))
         };
         match links {
             Ok(links) => {
@@ -107,9 +108,10 @@ impl Outages {
             if unchanged.is_none() && !is_up {
                 tracing::warn!(bridge, "the uplink of a bridge is down");
             }
-            let down_ms = match is_up {
-                false => Some(((now - since).as_millis() as u64).max(1)),
-                true => (last.is_some() && now - since < recovery).then_some(0),
+            let down_ms = if is_up {
+                (last.is_some() && now - since < recovery).then_some(0)
+            } else {
+                Some(((now - since).as_millis() as u64).max(1))
             };
             if down_ms.is_some() {
                 self.0.insert(bridge.clone(), (is_up, since));

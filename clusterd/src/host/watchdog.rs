@@ -178,9 +178,10 @@ impl Watchdog {
             return Ok(());
         }
         holder::start(&self.socket, path)?;
-        match holder::call(&self.socket, request).await? {
-            true => Ok(()),
-            false => Err(io::Error::other("the watchdog holder exited")),
+        if holder::call(&self.socket, request).await? {
+            Ok(())
+        } else {
+            Err(io::Error::other("the watchdog holder exited"))
         }
     }
 

@@ -191,9 +191,12 @@ impl From<SearchEntry> for Entry {
 
 /// Builds a filter that matches exactly this value.
 pub(super) fn equals(attribute: &str, value: impl AsRef<[u8]>) -> String {
-    let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b" ,-.=@_".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("\\{byte:02x}"),
+    let escape = |byte: &u8| {
+        if byte.is_ascii_alphanumeric() || b" ,-.=@_".contains(byte) {
+            char::from(*byte).to_string()
+        } else {
+            format!("\\{byte:02x}")
+        }
     };
     let value: String = value.as_ref().iter().map(escape).collect();
     format!("({attribute}={value})")

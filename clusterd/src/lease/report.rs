@@ -246,9 +246,10 @@ impl Reporter {
             other_cpu_permille: permille(self.other.value().into()),
             memory_pressure_permille: seen.pressure.memory_permille,
             vm_memory_mib: resident.collect(),
-            served: match seen.volumes_down.is_empty() {
-                true => BTreeSet::new(),
-                false => seen.monitors.iter().filter_map(served).collect(),
+            served: if seen.volumes_down.is_empty() {
+                BTreeSet::new()
+            } else {
+                seen.monitors.iter().filter_map(served).collect()
             },
             volumes_down: seen.volumes_down,
             volumes_reached: None,

@@ -43,12 +43,13 @@ impl ReportStore {
     pub(super) fn insert(&self, node: NodeId, mut report: NodeReport) -> u64 {
         let mut all = self.details.locked();
         let known = all.entry(node).or_default();
-        let (digest, monitors) = match report.monitors_omitted {
-            true => (known.digest, known.monitors.clone()),
-            false => (
+        let (digest, monitors) = if report.monitors_omitted {
+            (known.digest, known.monitors.clone())
+        } else {
+            (
                 report.monitors_digest,
                 Arc::new(std::mem::take(&mut report.monitors)),
-            ),
+            )
         };
         *known = Arc::new(Details {
             digest,

@@ -68,9 +68,10 @@ fn connection(member: &Member, state: &ClusterState) -> Option<Channel> {
         |it: &&Node| it.id != me.id && it.liveness == Liveness::Up && it.role != NodeRole::Witness;
     let peers = state.nodes.values().filter(is_host);
     let peer = peers.min_by_key(|it| (it.id < me.id, it.id))?;
-    let carries_migrations = |address: &str| match networks.none_named() {
-        true => address == peer.address,
-        false => {
+    let carries_migrations = |address: &str| {
+        if networks.none_named() {
+            address == peer.address
+        } else {
             (address.parse()).is_ok_and(|it: SocketAddr| !networks.of_host(&[it.ip()]).is_empty())
         }
     };

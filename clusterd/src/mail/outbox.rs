@@ -146,12 +146,11 @@ fn section(notification: &Notification) -> String {
         notification.kind,
         proto::instant::utc(notification.started_at_ms),
     );
-    let mut text = match notification.is_firing {
-        true => format!("ALERT {kind}, since {since}\n"),
-        false => {
-            let until = proto::instant::utc(notification.at_ms);
-            format!("RESOLVED {kind}, from {since} to {until}\n")
-        }
+    let mut text = if notification.is_firing {
+        format!("ALERT {kind}, since {since}\n")
+    } else {
+        let until = proto::instant::utc(notification.at_ms);
+        format!("RESOLVED {kind}, from {since} to {until}\n")
     };
     for message in &notification.messages {
         text += &format!("- {}\n", user_text::escape::line(message));

@@ -19,9 +19,10 @@ impl Page {
         let pairs: Vec<String> = pairs
             .map(|(label, value)| format!("{label}=\"{}\"", escape(value)))
             .collect();
-        let labels = match pairs.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", pairs.join(",")),
+        let labels = if pairs.is_empty() {
+            String::new()
+        } else {
+            format!("{{{}}}", pairs.join(","))
         };
         let entry = self.families.entry(family.name);
         let (_, samples) = entry.or_insert((family, BTreeMap::new()));

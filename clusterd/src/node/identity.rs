@@ -117,9 +117,10 @@ pub(super) fn put_aside(data_dir: &Path) -> io::Result<()> {
 
 /// Sets aside a log that no member has used, if there is one.
 pub(super) fn put_log_aside(data_dir: &Path) -> io::Result<()> {
-    match data_dir.join("raft").exists() {
-        true => move_aside(data_dir, &["raft", "age.json"]),
-        false => Ok(()),
+    if data_dir.join("raft").exists() {
+        move_aside(data_dir, &["raft", "age.json"])
+    } else {
+        Ok(())
     }
 }
 

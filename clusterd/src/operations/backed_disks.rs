@@ -49,9 +49,10 @@ pub(super) async fn fill(attempt: &Attempt, vm: VmId) -> Result<Report, Fault> {
         let reply = monitor.fill_disk(token, map.path).await;
         let reply = reply.map_err(|error| Fault::Transient(error.to_string()))?;
         let (size, done) = disks.entry(disk.id).or_default();
-        let reached = match reply.complete {
-            true => *size,
-            false => reply.done_bytes,
+        let reached = if reply.complete {
+            *size
+        } else {
+            reply.done_bytes
         };
         let has_advanced = std::mem::replace(done, reached) != reached;
         attempt.set_progress(disks.values().map(|(_, done)| done).sum());

@@ -26,9 +26,10 @@ impl Fault {
     }
 
     fn of_storage(is_transient: bool, message: String) -> Fault {
-        match is_transient {
-            true => Fault::Transient(message),
-            false => Fault::permanent("E-STORAGE", message),
+        if is_transient {
+            Fault::Transient(message)
+        } else {
+            Fault::permanent("E-STORAGE", message)
         }
     }
 }

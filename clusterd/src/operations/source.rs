@@ -101,9 +101,10 @@ async fn relay(attempt: &Attempt, part: &mut Part, extents: &Extents) -> Result<
     let reader = reader(&member.state(), &operation, part.index, member.me.node);
     let reader =
         reader.ok_or_else(|| Fault::Transient("no online node can reach the source".into()))?;
-    let mut source = match reader == member.me.node {
-        true => read_here(member.clone(), operation, *part),
-        false => read_from(attempt, reader, *part)?,
+    let mut source = if reader == member.me.node {
+        read_here(member.clone(), operation, *part)
+    } else {
+        read_from(attempt, reader, *part)?
     };
     while let Some(extent) = source.next().await? {
         // A backup is read from its start again, for its checksums.

@@ -48,9 +48,10 @@ impl<'a> Target<'a> {
         let (offset, length) = (extent.offset, extent.length);
         let end = offset.saturating_add(length);
         let has_its_length = extent.data.is_empty() || extent.data.len() as u64 == length;
-        match has_its_length && offset >= position && end <= self.file.size_bytes {
-            true => Ok(end),
-            false => Err(BackupError::Range { offset, length }.into()),
+        if has_its_length && offset >= position && end <= self.file.size_bytes {
+            Ok(end)
+        } else {
+            Err(BackupError::Range { offset, length }.into())
         }
     }
 

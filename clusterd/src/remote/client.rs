@@ -150,12 +150,11 @@ async fn attempt(
 /// The innermost cause of a failed call.
 pub(crate) fn describe(status: &tonic::Status) -> String {
     let cause = crate::trust::deepest(status);
-    match cause.contains("received fatal alert") {
-        true => {
-            "it does not accept this cluster's certificate; the pairing may have been removed there"
-                .into()
-        }
-        false => printable(&cause),
+    if cause.contains("received fatal alert") {
+        "it does not accept this cluster's certificate; the pairing may have been removed there"
+            .into()
+    } else {
+        printable(&cause)
     }
 }
 

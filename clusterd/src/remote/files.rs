@@ -68,9 +68,10 @@ pub(crate) async fn read(
     let migration = state.migration_to(cluster, key).filter(|it| !it.is_live());
     let Some(migration) = migration.filter(|it| it.is_active()) else {
         return Err(
-            match state.applied.0 < key.migration.0 || migration.is_some_and(Migration::is_open) {
-                true => Status::unavailable("the move has not started yet"),
-                false => Status::failed_precondition("the move has ended"),
+            if state.applied.0 < key.migration.0 || migration.is_some_and(Migration::is_open) {
+                Status::unavailable("the move has not started yet")
+            } else {
+                Status::failed_precondition("the move has ended")
             },
         );
     };
@@ -82,9 +83,12 @@ pub(crate) async fn read(
         .flat_map(|vm| vm.files());
     let file = files.find(|it| it.id == id && copied.is_some_and(|all| all.contains(&it.volume)));
     let file = file.ok_or_else(|| Status::failed_precondition("the move copies no such file"))?;
-    let failed = |error: io::Error| match volume_files::is_transient(&error) {
-        true => Status::unavailable(error.to_string()),
-        false => Status::failed_precondition(error.to_string()),
+    let failed = |error: io::Error| {
+        if volume_files::is_transient(&error) {
+            Status::unavailable(error.to_string())
+        } else {
+            Status::failed_precondition(error.to_string())
+        }
     };
     let (volume, uid) = (
         files_of(host, &state, file).map_err(failed)?,

@@ -39,11 +39,10 @@ impl Exporter {
 }
 
 fn cause(error: &opentelemetry_otlp::ExporterBuildError) -> &'static str {
-    match error.to_string().contains("uses HTTPS") {
-        true => {
-            "TLS is not supported, so use an http:// collector on this host or a trusted network"
-        }
-        false => "an OTEL_EXPORTER_OTLP variable is invalid",
+    if error.to_string().contains("uses HTTPS") {
+        "TLS is not supported, so use an http:// collector on this host or a trusted network"
+    } else {
+        "an OTEL_EXPORTER_OTLP variable is invalid"
     }
 }
 

@@ -54,11 +54,12 @@ pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Resu
 
 /// Admits only nodes, as a further cluster network does. A node whose certificate has expired may request a new one.
 pub(crate) fn require_node(caller: &Caller, path: &str) -> Result<(), Status> {
-    match matches!(caller.shown, Credential::Node(_)) || path == RENEW {
-        true => Ok(()),
-        false => Err(Status::unauthenticated(
+    if matches!(caller.shown, Credential::Node(_)) || path == RENEW {
+        Ok(())
+    } else {
+        Err(Status::unauthenticated(
             "this address serves only cluster nodes; use the address in: clusterctl node list",
-        )),
+        ))
     }
 }
 

@@ -85,9 +85,10 @@ impl Group {
             })
         } else {
             let (since, since_ms) = *self.changing.get_or_insert((now, at_ms));
-            let hold = match !is_firing && UNSTEADY_KINDS.contains(&kind) {
-                true => UNSTEADY_HOLD,
-                false => HOLD,
+            let hold = if !is_firing && UNSTEADY_KINDS.contains(&kind) {
+                UNSTEADY_HOLD
+            } else {
+                HOLD
             };
             (now - since >= hold).then(|| match firing {
                 None => firing_since(since_ms),

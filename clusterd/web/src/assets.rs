@@ -35,15 +35,17 @@ pub fn serve(path: &str, request: &HeaderMap) -> Option<Result<Response, ApiErro
         return Some(decompress(compressed).and_then(|html| index(&html)));
     }
     // The names of these files contain a hash of their contents.
-    let caching = match name.starts_with("assets/") {
-        true => "public, max-age=31536000, immutable",
-        false => "no-cache",
+    let caching = if name.starts_with("assets/") {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-cache"
     };
     let vary = (header::VARY, "accept-encoding");
     let headers = [content_type, (header::CACHE_CONTROL, caching), vary];
-    Some(match crate::body::accepts_gzip(request) {
-        true => Ok((headers, [(header::CONTENT_ENCODING, "gzip")], *compressed).into_response()),
-        false => decompress(compressed).map(|plain| (headers, plain).into_response()),
+    Some(if crate::body::accepts_gzip(request) {
+        Ok((headers, [(header::CONTENT_ENCODING, "gzip")], *compressed).into_response())
+    } else {
+        decompress(compressed).map(|plain| (headers, plain).into_response())
     })
 }
 

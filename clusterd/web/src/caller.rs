@@ -50,9 +50,10 @@ impl Caller {
 
     /// Checks the origin of a request with a cookie. Browsers never add a token to another site's request.
     pub fn check_origin(&self, request: &Parts) -> Result<(), ApiError> {
-        match self.uses_cookie {
-            true => headers::check_origin(request),
-            false => Ok(()),
+        if self.uses_cookie {
+            headers::check_origin(request)
+        } else {
+            Ok(())
         }
     }
 

@@ -101,11 +101,12 @@ pub fn parse_url(text: &str) -> Result<String, DownloadError> {
     let url = Url::parse(text.trim()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or(DownloadError::Url("expected an HTTP or HTTPS URL"))?;
-    match url.username().is_empty() && url.password().is_none() {
-        true => Ok(url.into()),
-        false => Err(DownloadError::Url(
+    if url.username().is_empty() && url.password().is_none() {
+        Ok(url.into())
+    } else {
+        Err(DownloadError::Url(
             "must not have a user name or password; download the file yourself, and upload it",
-        )),
+        ))
     }
 }
 
@@ -210,9 +211,10 @@ fn check_space(directory: &Path, file_bytes: u64, more_bytes: u64) -> Result<(),
     let free_bytes = space
         .blocks_available()
         .saturating_mul(space.fragment_size());
-    match more_bytes + RESERVE_BYTES <= free_bytes {
-        true => Ok(()),
-        false => Err(DownloadError::NoSpace),
+    if more_bytes + RESERVE_BYTES <= free_bytes {
+        Ok(())
+    } else {
+        Err(DownloadError::NoSpace)
     }
 }
 

@@ -61,13 +61,14 @@ pub fn own_origin(request: &Parts) -> Option<String> {
 /// not distinguish ports or subdomains.
 pub fn check_origin(request: &Parts) -> Result<(), ApiError> {
     let origins = text(&request.headers, header::ORIGIN).zip(own_origin(request));
-    match origins.is_some_and(|(sent, own)| sent.eq_ignore_ascii_case(&own)) {
-        true => Ok(()),
-        false => Err(ApiError::new(
+    if origins.is_some_and(|(sent, own)| sent.eq_ignore_ascii_case(&own)) {
+        Ok(())
+    } else {
+        Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "E-DENIED",
             "the request's Origin header does not match its Host; scripts should send `Authorization: Bearer TOKEN` instead of a cookie, and a proxy must keep the Host header with its port, or be in trusted_proxies and send X-Forwarded-Host",
-        )),
+        ))
     }
 }
 

@@ -55,9 +55,10 @@ pub(crate) fn read_ca_file(path: &Path) -> Result<String, HttpClientError> {
         .map_err(|error| unusable(error.to_string()))?;
     let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
         .map_err(|error| unusable(error.to_string()))?;
-    match roots.is_empty() {
-        true => Err(unusable("it contains no PEM certificate".into())),
-        false => Ok(pem),
+    if roots.is_empty() {
+        Err(unusable("it contains no PEM certificate".into()))
+    } else {
+        Ok(pem)
     }
 }
 

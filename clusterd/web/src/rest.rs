@@ -66,9 +66,10 @@ async fn handle(
         let uploaded = upload::image(&shared.spool, caller, endpoint, &parsed, &parts, body).await;
         return uploaded.map_err(|error| parsed.refusal(error));
     }
-    let json = match endpoint.route.has_json_body() {
-        true => Some(body::json(&parts.headers, body).await?),
-        false => None,
+    let json = if endpoint.route.has_json_body() {
+        Some(body::json(&parts.headers, body).await?)
+    } else {
+        None
     };
     let parsed = request::parse(endpoint, &parts, &path, json.as_ref())?;
     if endpoint.route.reply == Reply::WebSocket {

@@ -297,9 +297,10 @@ impl Client {
 
 fn pause() -> Result<()> {
     std::thread::sleep(POLL_INTERVAL);
-    match IS_INTERRUPTED.load(Ordering::Relaxed) {
-        true => Err(Error::Interrupted),
-        false => Ok(()),
+    if IS_INTERRUPTED.load(Ordering::Relaxed) {
+        Err(Error::Interrupted)
+    } else {
+        Ok(())
     }
 }
 
@@ -323,11 +324,12 @@ fn unreadable(path: &str) -> impl FnOnce(std::io::Error) -> Error {
 
 fn open(path: &str) -> Result<File> {
     // An upload needs a length.
-    match std::fs::metadata(path).map_err(unreadable(path))?.is_file() {
-        true => File::open(path).map_err(unreadable(path)),
-        false => Err(unreadable(path)(std::io::Error::other(
+    if std::fs::metadata(path).map_err(unreadable(path))?.is_file() {
+        File::open(path).map_err(unreadable(path))
+    } else {
+        Err(unreadable(path)(std::io::Error::other(
             "not a regular file",
-        ))),
+        )))
     }
 }
 

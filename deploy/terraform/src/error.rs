@@ -45,9 +45,10 @@ impl Error {
 
     /// Explains the refusal of a creation whose name is taken.
     pub fn or_exists(self, name: &Value) -> Error {
-        match self.is("E-EXISTS") {
-            true => Error::Exists(name.as_str().unwrap_or_default().to_owned()),
-            false => self,
+        if self.is("E-EXISTS") {
+            Error::Exists(name.as_str().unwrap_or_default().to_owned())
+        } else {
+            self
         }
     }
 

@@ -233,12 +233,13 @@ impl Block {
                  is_repeated,
                  block,
              }| {
-                let value = match is_repeated {
-                    true => elements(&state[name])
+                let value = if is_repeated {
+                    elements(&state[name])
                         .iter()
                         .map(|it| block.conform(it))
-                        .collect(),
-                    false => block.conform(&state[name]),
+                        .collect()
+                } else {
+                    block.conform(&state[name])
                 };
                 ((*name).to_owned(), value)
             },

@@ -337,14 +337,15 @@ impl DiskSender {
             let offset = offset + from as u64;
             let length = (to - from) as u64;
             let data = &data[from..to];
-            let frame = match blank {
-                true => Blank {
+            let frame = if blank {
+                Blank {
                     disk,
                     offset,
                     length,
                 }
-                .encode(),
-                false => Blocks { disk, offset, data }.encode(),
+                .encode()
+            } else {
+                Blocks { disk, offset, data }.encode()
             };
             // Keep sending heartbeats while waiting for the bandwidth limit.
             let mut wait_ns = self.limiter.take(frame.wire_bytes(), monotonic_ns());

@@ -34,16 +34,18 @@ pub(crate) fn switchover_limit_us(
         .max(LIMIT_US_MIN);
     // In short passes the hypervisor sends only what the guest dirties, and mistakes that for the link's speed. It
     // would never expect to be fast enough for a tight limit.
-    let needed_us = match is_small(&now) {
-        true => budget_us,
-        false => now.next_round_us.clamp(LIMIT_US_MIN, budget_us),
+    let needed_us = if is_small(&now) {
+        budget_us
+    } else {
+        now.next_round_us.clamp(LIMIT_US_MIN, budget_us)
     };
     let Some(SwitchoverLimit { limit_us, age_us }) = earlier else {
         return Some(needed_us);
     };
     let doubled_us = limit_us.saturating_mul(2);
-    match limit_us < budget_us {
-        true => (age_us >= RELAX_AFTER_US).then(|| doubled_us.clamp(needed_us, budget_us)),
-        false => (age_us >= EXCEED_AFTER_US).then_some(doubled_us),
+    if limit_us < budget_us {
+        (age_us >= RELAX_AFTER_US).then(|| doubled_us.clamp(needed_us, budget_us))
+    } else {
+        (age_us >= EXCEED_AFTER_US).then_some(doubled_us)
     }
 }

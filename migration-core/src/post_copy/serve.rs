@@ -386,9 +386,10 @@ impl<S: MemorySource + ?Sized> Server<S> {
         for &(region, first, count) in pages {
             for page in first..first + count {
                 self.served.source.read_pages(region, page, batch.tail(1))?;
-                match is_zero(batch.tail(1)) {
-                    true => push_run(&mut zeros, region as u32, page, 1),
-                    false => batch.keep(0, region as u32, page),
+                if is_zero(batch.tail(1)) {
+                    push_run(&mut zeros, region as u32, page, 1)
+                } else {
+                    batch.keep(0, region as u32, page)
                 }
             }
         }

@@ -145,9 +145,10 @@ mod tests {
             length: length as u32,
             number: 0,
         };
-        let data = match compressed {
-            true => zstd::bulk::compress(data, LEVEL).unwrap(),
-            false => data.to_vec(),
+        let data = if compressed {
+            zstd::bulk::compress(data, LEVEL).unwrap()
+        } else {
+            data.to_vec()
         };
         [&prefix.encode()[..], &data].concat().into()
     }

@@ -109,9 +109,10 @@ impl Inbox {
         let state = &mut *self.state();
         let lane = &mut state.lanes[usize::from(at.lane)];
         if at.number < lane.next || lane.waiting.contains_key(&at.number) {
-            return match may_repeat {
-                true => Ok(()),
-                false => refuse("already received"),
+            return if may_repeat {
+                Ok(())
+            } else {
+                refuse("already received")
             };
         }
         if at.number - lane.next > LANE_CHUNKS_MAX

@@ -239,9 +239,10 @@ impl Fetch {
                     lost_at = Some(Instant::now());
                 }
                 _ = tick.tick() => {
-                    let rest = match lost_at.is_some_and(|since| since.elapsed() >= LOST_AFTER) {
-                        true => PostCopyStatus::CutOff,
-                        false => PostCopyStatus::Follows,
+                    let rest = if lost_at.is_some_and(|since| since.elapsed() >= LOST_AFTER) {
+                        PostCopyStatus::CutOff
+                    } else {
+                        PostCopyStatus::Follows
                     };
                     self.publish(rest, total_bytes);
                 }

@@ -87,9 +87,10 @@ pub fn offload(tls: TlsStream) -> io::Result<BoxStream> {
     let suite = tls.state().negotiated_cipher_suite().map(|it| it.suite());
     let is_attached = suite == Some(CipherSuite::TLS13_AES_128_GCM_SHA256)
         && relay::tcp(tls.transport()).is_some_and(|tcp| is_available() && attach(tcp).is_ok());
-    Ok(match is_attached {
-        true => Box::new(KernelStream::new(tls)?),
-        false => Box::new(tls),
+    Ok(if is_attached {
+        Box::new(KernelStream::new(tls)?)
+    } else {
+        Box::new(tls)
     })
 }
 
@@ -171,9 +172,10 @@ impl KernelStream {
             let send = || SockRef::from(tcp).sendmsg(&header, libc::MSG_NOSIGNAL);
             tcp.try_io(Interest::WRITABLE, send)
         }))?;
-        Poll::Ready(match sent == message.len() {
-            true => Ok(()),
-            false => Err(io::ErrorKind::WriteZero.into()),
+        Poll::Ready(if sent == message.len() {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::WriteZero.into())
         })
     }
 

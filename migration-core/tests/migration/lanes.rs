@@ -302,9 +302,10 @@ async fn old_peer_gets_one_plain_stream() {
         let (caller, port, _) = network(0, Cut::Never);
         let (mut attempt, pair) = (Attempt::new(caller, port, 4), Arc::<Pair>::default());
         attempt.send_options.policy.post_copy = PostCopy::Allowed;
-        match is_source {
-            true => attempt.send_options.capabilities = Capabilities::STREAM,
-            false => attempt.receive_options.capabilities = released,
+        if is_source {
+            attempt.send_options.capabilities = Capabilities::STREAM
+        } else {
+            attempt.receive_options.capabilities = released
         }
         let used = migrate(attempt, &pair)
             .await

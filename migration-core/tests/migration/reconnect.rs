@@ -130,9 +130,10 @@ struct Narrow {
 #[async_trait]
 impl Connector for Narrow {
     async fn connect(&self, channel: u16) -> io::Result<BoxStream> {
-        match self.small.load(SeqCst) && self.helps {
-            true => self.intact.connect(channel).await,
-            false => self.broken.connect(channel).await,
+        if self.small.load(SeqCst) && self.helps {
+            self.intact.connect(channel).await
+        } else {
+            self.broken.connect(channel).await
         }
     }
 

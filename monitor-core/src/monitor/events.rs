@@ -184,9 +184,10 @@ impl Monitor {
         };
         let machine = self.machine.clone();
         // Pages that are still in transit belong to the guest before the reset.
-        let reset = match misses_memory {
-            true => Err("post-copy has not finished".into()),
-            false => blocking(move || machine.reset()).await,
+        let reset = if misses_memory {
+            Err("post-copy has not finished".into())
+        } else {
+            blocking(move || machine.reset()).await
         };
         if let Err(error) = reset {
             tracing::warn!(

@@ -292,9 +292,10 @@ impl Monitor {
             }
             new.push(files);
         }
-        let quiesce = match freezes {
-            true => self.quiesce(wanted).await,
-            false => None,
+        let quiesce = if freezes {
+            self.quiesce(wanted).await
+        } else {
+            None
         };
         let _operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), true)?;

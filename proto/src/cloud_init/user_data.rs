@@ -88,9 +88,10 @@ fn repeated_keys(text: &str) -> Result<Vec<String>, UserDataError> {
     keys.map_err(|error| {
         let message = error.to_string();
         // Only serde's own messages quote a value.
-        UserDataError::Yaml(match message.contains(", expected ") {
-            true => "expected a mapping of keys to values".to_owned(),
-            false => message,
+        UserDataError::Yaml(if message.contains(", expected ") {
+            "expected a mapping of keys to values".to_owned()
+        } else {
+            message
         })
     })
 }

@@ -113,13 +113,14 @@ impl Expect {
                 }
             }
             Expect::Remote(remotes, cluster) => {
-                match remotes
+                if remotes
                     .node(leaf, intermediates, Usage::Server, now)?
                     .cluster
                     == *cluster
                 {
-                    true => Ok(()),
-                    false => Err(invalid_certificate("a node of another cluster answered")),
+                    Ok(())
+                } else {
+                    Err(invalid_certificate("a node of another cluster answered"))
                 }
             }
             Expect::Root(pinned) => {

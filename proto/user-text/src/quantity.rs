@@ -47,9 +47,12 @@ pub fn bytes(text: &str) -> Result<u64> {
     let text = text.trim();
     let (number, unit) = Decimal::split(text).ok_or_else(|| QuantityError::Size(text.into()))?;
     let unit = unit.to_ascii_lowercase();
-    let factor = size_factor(&unit).ok_or_else(|| match unit.starts_with(char::is_alphabetic) {
-        true => QuantityError::SizeUnit(unit.clone()),
-        false => QuantityError::Size(text.into()),
+    let factor = size_factor(&unit).ok_or_else(|| {
+        if unit.starts_with(char::is_alphabetic) {
+            QuantityError::SizeUnit(unit.clone())
+        } else {
+            QuantityError::Size(text.into())
+        }
     })?;
     let bytes = number.times(factor);
     bytes.ok_or_else(|| QuantityError::TooLarge(text.into()))

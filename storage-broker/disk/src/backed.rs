@@ -381,9 +381,10 @@ impl Disk for BackedDisk {
         let rekeyed = files.iter().map(|file| async move {
             let status = file.watch().borrow().clone();
             // An earlier attempt may have succeeded for one file only.
-            match status.token == token && !matches!(status.state, DiskState::NeedsRekey { .. }) {
-                true => Ok(()),
-                false => file.rekey(token, timeout).await,
+            if status.token == token && !matches!(status.state, DiskState::NeedsRekey { .. }) {
+                Ok(())
+            } else {
+                file.rekey(token, timeout).await
             }
         });
         let rekeyed: Result<Vec<()>, RekeyError> = join_all(rekeyed).await.into_iter().collect();

@@ -57,9 +57,10 @@ impl ImageFile {
 
     /// Checks that a range is within the file.
     pub fn require(&self, offset: u64, length: u64) -> Result<(), Defect> {
-        match length == 0 || offset.saturating_add(length) <= self.bytes {
-            true => Ok(()),
-            false => Err(Defect::Truncated),
+        if length == 0 || offset.saturating_add(length) <= self.bytes {
+            Ok(())
+        } else {
+            Err(Defect::Truncated)
         }
     }
 

@@ -172,9 +172,10 @@ fn format_of(
     let is_fixed_vhd = footer.is_some_and(|it| {
         it.is_fixed() && file_bytes.checked_sub(it.size_bytes) == Some(SECTOR_BYTES)
     });
-    let found = match is_fixed_vhd {
-        true => Signature::Image(ImageFormat::Vhd),
-        false => signature::identify(head, file_bytes)?,
+    let found = if is_fixed_vhd {
+        Signature::Image(ImageFormat::Vhd)
+    } else {
+        signature::identify(head, file_bytes)?
     };
     let found = match found {
         Signature::Image(format) => Some(format),
@@ -255,9 +256,10 @@ fn examine_descriptor(file: &ImageFile, origin: Origin) -> Result<(u64, Storage)
                 ExtentStorage::Flat(path, start)
             }
             ExtentStorage::Sparse(name) => ExtentStorage::Sparse(origin.extent(&name, |file| {
-                match vmdk::check_extent(file)? == size_bytes {
-                    true => Ok(()),
-                    false => Err(Defect::Damaged("its size differs from the descriptor's").into()),
+                if vmdk::check_extent(file)? == size_bytes {
+                    Ok(())
+                } else {
+                    Err(Defect::Damaged("its size differs from the descriptor's").into())
                 }
             })?),
             ExtentStorage::Zero => ExtentStorage::Zero,

@@ -55,9 +55,10 @@ pub(crate) fn check_qed(file: &ImageFile) -> Result<u64, CheckError> {
 pub(crate) fn check_parallels(file: &ImageFile) -> Result<u64, CheckError> {
     let header = file.read(0, 64)?;
     let cluster_sectors = le(&header[28..32]);
-    let (unit, size) = match header.starts_with(b"WithoutFreeSpace") {
-        true => (1, &header[36..40]),
-        false => (cluster_sectors, &header[36..44]),
+    let (unit, size) = if header.starts_with(b"WithoutFreeSpace") {
+        (1, &header[36..40])
+    } else {
+        (cluster_sectors, &header[36..44])
     };
     let table = file.read(64, le(&header[32..36]) * 4)?;
     let last = table.chunks_exact(4).map(le).max();

@@ -174,11 +174,12 @@ impl DiskImage {
         let is_uefi = self.head().get(40..44) == Some(b"_FVH");
         let read = self.read(&mut reset_vector, bytes.saturating_sub(16));
         let is_bios = read.is_ok() && reset_vector == [0xea];
-        match bytes.is_multiple_of(64 << 10) && (is_uefi || is_bios) {
-            true => Ok(()),
-            false => Err(
+        if bytes.is_multiple_of(64 << 10) && (is_uefi || is_bios) {
+            Ok(())
+        } else {
+            Err(
                 "is not a firmware image: expected a BIOS, or a UEFI build with its variables (cat OVMF_VARS.fd OVMF_CODE.fd)",
-            ),
+            )
         }
     }
 }

@@ -104,12 +104,13 @@ pub fn identify(head: &[u8], file_bytes: u64) -> Result<Signature, Defect> {
             .split(|byte| *byte == 0)
             .next()
             .unwrap_or_default();
-        match first_name.to_ascii_lowercase().ends_with(b".ovf") {
-            true => not_a_disk("an OVA package", "use: clusterctl vm import ova"),
-            false => not_a_disk(
+        if first_name.to_ascii_lowercase().ends_with(b".ovf") {
+            not_a_disk("an OVA package", "use: clusterctl vm import ova")
+        } else {
+            not_a_disk(
                 "a tar archive",
                 "extract the disk from it first or, for an OVA, use: clusterctl vm import ova",
-            ),
+            )
         }
     } else if let Some((_, what, advice)) = OTHER_FILES.iter().find(|it| head.starts_with(it.0)) {
         not_a_disk(what, advice)
@@ -121,12 +122,13 @@ pub fn identify(head: &[u8], file_bytes: u64) -> Result<Signature, Defect> {
 /// A disk that is filled with a text pattern is still a disk, so plain text counts only in a file of another size.
 fn check_not_text(head: &[u8], file_bytes: u64) -> Result<(), Defect> {
     let is_utf16 = head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff");
-    let text: Vec<u8> = match is_utf16 {
-        true => head[2..]
+    let text: Vec<u8> = if is_utf16 {
+        head[2..]
             .chunks_exact(2)
             .map(|unit| unit[0] | unit[1])
-            .collect(),
-        false => head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).to_vec(),
+            .collect()
+    } else {
+        head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).to_vec()
     };
     let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
     if text.iter().any(is_binary) || !text.iter().any(u8::is_ascii_alphanumeric) {
@@ -171,11 +173,12 @@ pub fn foreign_format(head: &[u8]) -> Option<&'static str> {
 /// If the file is not a usable disk, or is a qcow2 image that needs a conversion.
 pub fn check_upload(head: &[u8], file_bytes: u64) -> Result<(), Defect> {
     let is_qcow2 = identify(head, file_bytes)? == Signature::Image(ImageFormat::Qcow2);
-    match is_qcow2 && qcow2::Header::parse(head)?.needs_qemu() {
-        true => Err(needs_import(
+    if is_qcow2 && qcow2::Header::parse(head)?.needs_qemu() {
+        Err(needs_import(
             "a qcow2 image with zstd, extended L2 entries or the dirty bit",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -236,11 +239,10 @@ pub fn check_iso_length(head: &[u8], file_bytes: u64) -> Result<(), &'static str
         .get(0x8000..0x8084)
         .filter(|it| it.starts_with(b"\x01CD001\x01"));
     let volume_bytes = descriptor.map_or(0, |it| le(&it[80..84]) * le(&it[128..130]));
-    match volume_bytes.saturating_sub(PADDING_BYTES) <= file_bytes {
-        true => Ok(()),
-        false => Err(
-            "is truncated: it is shorter than its ISO 9660 file system; copy or download it again",
-        ),
+    if volume_bytes.saturating_sub(PADDING_BYTES) <= file_bytes {
+        Ok(())
+    } else {
+        Err("is truncated: it is shorter than its ISO 9660 file system; copy or download it again")
     }
 }
 

@@ -161,9 +161,10 @@ proptest! {
         let mut lines = vec![start.to_owned(), "parentCID=ffffffff".into(), "createType = \"vmfs\"".into()];
         let mut expected = Vec::new();
         for (name, is_flat, sectors, offset) in extents {
-            let (line, storage) = match is_flat {
-                true => (format!("RW {sectors} FLAT \"{name}\" {offset}"), ExtentStorage::Flat(name.into_bytes(), offset * 512)),
-                false => (format!("RDONLY  {sectors}\tSPARSE \"{name}\""), ExtentStorage::Sparse(name.into_bytes())),
+            let (line, storage) = if is_flat {
+                (format!("RW {sectors} FLAT \"{name}\" {offset}"), ExtentStorage::Flat(name.into_bytes(), offset * 512))
+            } else {
+                (format!("RDONLY  {sectors}\tSPARSE \"{name}\""), ExtentStorage::Sparse(name.into_bytes()))
             };
             lines.push(line);
             expected.push(Extent { size_bytes: sectors * 512, storage });

@@ -68,9 +68,10 @@ pub(crate) fn check_extent(file: &ImageFile) -> Result<u64, CheckError> {
     }
     if let Some((sector, grain)) = last {
         let rest = size_bytes.saturating_sub(grain.saturating_mul(grain_bytes));
-        let length = match has_markers {
-            true => MARKER_BYTES + le(&file.read(sectors(sector), MARKER_BYTES)?[8..]),
-            false => rest.min(grain_bytes),
+        let length = if has_markers {
+            MARKER_BYTES + le(&file.read(sectors(sector), MARKER_BYTES)?[8..])
+        } else {
+            rest.min(grain_bytes)
         };
         file.require(sectors(sector), length)?;
     }

@@ -41,9 +41,10 @@ impl Certificate {
 
     pub(crate) fn check_support(&mut self, array: &dyn Array) -> Result<bool> {
         let is_supported = array.registrations()?.is_some();
-        let what = match is_supported {
-            true => "the device has SCSI persistent reservations",
-            false => "the device lacks SCSI persistent reservations",
+        let what = if is_supported {
+            "the device has SCSI persistent reservations"
+        } else {
+            "the device lacks SCSI persistent reservations"
         };
         Ok(self.check(is_supported, what))
     }
@@ -51,9 +52,10 @@ impl Certificate {
     /// Registers `key`. The host must have no write in flight.
     pub(crate) fn check_registration(&mut self, array: &dyn Array, key: HostKey) -> Result<()> {
         let what = "the array accepts a registration that persists through power loss (APTPL)";
-        match self.check(supported(array.register(key))?.is_some(), what) {
-            true => self.check_reservation(array, key),
-            false => Ok(()),
+        if self.check(supported(array.register(key))?.is_some(), what) {
+            self.check_reservation(array, key)
+        } else {
+            Ok(())
         }
     }
 

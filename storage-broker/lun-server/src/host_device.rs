@@ -63,12 +63,13 @@ impl HostDevice {
         let (device, mut url) = (host.open()?, url.clone());
         let is_unique;
         (url.device.id, is_unique) = host.identify(&device.metadata)?;
-        let label = match url.is_whole {
-            true => None,
-            false => match Lun::identify(&device) {
+        let label = if url.is_whole {
+            None
+        } else {
+            match Lun::identify(&device) {
                 Err(LunError::NoLabel) => Lun::check_blank(&device).map(|()| None)?,
                 label => Some(label?),
-            },
+            }
         };
         Ok(Inspected {
             url,
@@ -162,9 +163,10 @@ impl Attach for HostDevice {
 }
 
 fn is_same(one: &Metadata, other: &Metadata) -> bool {
-    match one.is_file() {
-        true => (one.dev(), one.ino()) == (other.dev(), other.ino()),
-        false => one.rdev() == other.rdev(),
+    if one.is_file() {
+        (one.dev(), one.ino()) == (other.dev(), other.ino())
+    } else {
+        one.rdev() == other.rdev()
     }
 }
 
@@ -190,12 +192,11 @@ fn scsi_paths(metadata: &Metadata) -> Vec<PathBuf> {
     // would cover more than the volume.
     let is_named = attribute(&own, "dm/uuid").is_some_and(|uuid| uuid.starts_with("mpath-"));
     let is_multipath = own.join("dm").exists() && (is_named || own.join("mq").exists());
-    let mut paths = match is_multipath {
-        true => {
-            let slaves = fs::read_dir(own.join("slaves")).into_iter().flatten();
-            slaves.flatten().map(|entry| entry.path()).collect()
-        }
-        false => vec![own],
+    let mut paths = if is_multipath {
+        let slaves = fs::read_dir(own.join("slaves")).into_iter().flatten();
+        slaves.flatten().map(|entry| entry.path()).collect()
+    } else {
+        vec![own]
     };
     paths.retain(|path| path.join("device/scsi_disk").exists());
     paths.sort();
@@ -248,9 +249,10 @@ impl Array for OpenDevice {
         results
             .reduce(io::Result::or)
             .unwrap_or_else(|| Err(no_path()))?;
-        match self.on_any_path(ScsiPath::is_reserved)? {
-            true => Ok(()),
-            false => self.on_any_path(|path| path.reserve(key)),
+        if self.on_any_path(ScsiPath::is_reserved)? {
+            Ok(())
+        } else {
+            self.on_any_path(|path| path.reserve(key))
         }
     }
 
@@ -301,9 +303,10 @@ impl Device for OpenDevice {
 
     // An array refuses SYNCHRONIZE CACHE from a host that is not registered.
     fn flush(&self) -> io::Result<()> {
-        match self.is_writable {
-            true => self.data.flush(),
-            false => Ok(()),
+        if self.is_writable {
+            self.data.flush()
+        } else {
+            Ok(())
         }
     }
 }

@@ -71,9 +71,10 @@ impl DirectFile {
     /// Turns the page cache off, because it would hide the writes of other hosts.
     pub fn new(file: File) -> io::Result<DirectFile> {
         let is_device = file.metadata()?.file_type().is_block_device();
-        let sector_bytes = match is_device {
-            true => rustix::fs::ioctl_blksszget(&file)?.into(),
-            false => PAGE_BYTES as u64,
+        let sector_bytes = if is_device {
+            rustix::fs::ioctl_blksszget(&file)?.into()
+        } else {
+            PAGE_BYTES as u64
         };
         if sector_bytes > PAGE_BYTES as u64 {
             let message = format!(

@@ -69,9 +69,10 @@ impl Label {
     /// Fails if the label is that of another volume.
     pub(crate) fn of(self, expected: Identity) -> Result<Label> {
         let Identity { volume, cluster } = self.identity;
-        match self.identity == expected {
-            true => Ok(self),
-            false => Err(LunError::OtherVolume { volume, cluster }),
+        if self.identity == expected {
+            Ok(self)
+        } else {
+            Err(LunError::OtherVolume { volume, cluster })
         }
     }
 

@@ -79,9 +79,10 @@ impl Lun {
 }
 
 fn check_token(attributes: &Attributes, token: u64) -> Result<()> {
-    match attributes.token > token {
-        true => Err(LunError::NewerToken(attributes.token)),
-        false => Ok(()),
+    if attributes.token > token {
+        Err(LunError::NewerToken(attributes.token))
+    } else {
+        Ok(())
     }
 }
 

@@ -36,9 +36,10 @@ impl Disk {
     ) -> Result<Disk> {
         let id = catalog::find(connection, name).await?;
         let reader = Reader::new(connection, &id);
-        let writer = match may_lock {
-            true => Some(Writer::open(connection, &id).await?),
-            false => reader.open_now().await.map(|()| None)?,
+        let writer = if may_lock {
+            Some(Writer::open(connection, &id).await?)
+        } else {
+            reader.open_now().await.map(|()| None)?
         };
         Ok(Disk {
             connection: connection.clone(),

@@ -75,9 +75,10 @@ impl Writer {
             let geometry = self.acquire().await?;
             // A handle that missed a notification would cut writes off at the old size.
             let is_current = geometry.size_bytes == header.size_bytes;
-            let recorded = match is_current {
-                true => self.record(&header, token).await,
-                false => Ok(None),
+            let recorded = if is_current {
+                self.record(&header, token).await
+            } else {
+                Ok(None)
             };
             if let Ok(Some(record)) = recorded {
                 return Ok(Held {

@@ -33,9 +33,10 @@ pub(crate) struct Registration {
 impl Registration {
     /// For a client of this host and boot.
     pub(crate) fn is_running(&self, current: &Process) -> bool {
-        match self.process == *current {
-            true => RUNNING.locked().contains(&self.session),
-            false => self.process.is_running(),
+        if self.process == *current {
+            RUNNING.locked().contains(&self.session)
+        } else {
+            self.process.is_running()
         }
     }
 }

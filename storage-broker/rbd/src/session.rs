@@ -123,9 +123,10 @@ impl Session for RbdSession {
     }
 
     async fn open(&self, name: &str, may_lock: bool) -> Result<Box<dyn File>> {
-        Ok(match is_private(name) {
-            true => Box::new(PrivateFile::open(&self.0, name).await?),
-            false => Box::new(Disk::open(&self.0, name, may_lock).await?),
+        Ok(if is_private(name) {
+            Box::new(PrivateFile::open(&self.0, name).await?)
+        } else {
+            Box::new(Disk::open(&self.0, name, may_lock).await?)
         })
     }
 

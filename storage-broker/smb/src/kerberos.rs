@@ -129,9 +129,10 @@ impl Kerberos {
 
     /// Finds a KDC that answers, with a request that proves nothing and so cannot count as a bad attempt.
     async fn greet(&self, nonce: u32) -> Result<(Kdc, Answer)> {
-        let kdcs = match self.kdcs.is_empty() {
-            true => kdc::discover(&self.principal.realm).await,
-            false => self.kdcs.clone(),
+        let kdcs = if self.kdcs.is_empty() {
+            kdc::discover(&self.principal.realm).await
+        } else {
+            self.kdcs.clone()
         };
         let request = self.initial_request(nonce, &[]);
         kdc::ask_any(kdcs, &request, self.source).await

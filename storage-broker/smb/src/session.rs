@@ -221,9 +221,10 @@ impl Session for SmbSession {
         };
         let (_, reply) = directory::with_parents(&self.tree, &path, write).await?;
         self.tree.check(&reply, &path)?;
-        match decode::<WriteResponse>(&reply)?.count as usize == length {
-            true => Ok(()),
-            false => Err(malformed("a small write is incomplete")),
+        if decode::<WriteResponse>(&reply)?.count as usize == length {
+            Ok(())
+        } else {
+            Err(malformed("a small write is incomplete"))
         }
     }
 
@@ -263,9 +264,10 @@ impl Session for SmbSession {
     async fn open(&self, name: &str, _may_lock: bool) -> Result<Box<dyn File>> {
         // Nothing can be prepared for a lock: a marker would expose this session to evictions.
         let path = self.tree.path(name)?;
-        Ok(match layout::is_private(name) {
-            true => Box::new(PrivateFile::open(&self.tree, &path).await?),
-            false => Box::new(Disk::open(&self.tree, &path).await?),
+        Ok(if layout::is_private(name) {
+            Box::new(PrivateFile::open(&self.tree, &path).await?)
+        } else {
+            Box::new(Disk::open(&self.tree, &path).await?)
         })
     }
 

@@ -33,9 +33,10 @@ const MESSAGE_BYTES_MAX: u32 = 0xFF_FFFF;
 
 /// Returns `HOST:PORT`, for messages.
 pub(crate) fn endpoint(host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

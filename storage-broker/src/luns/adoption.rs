@@ -141,12 +141,11 @@ impl Luns {
             is_fenced,
             mut report,
         } = certificate;
-        let (class, settle_ms) = match is_fenced {
-            true => (FenceClass::Reservation, ARRAY_SETTLE_MS),
-            false => {
-                report += "WARNING: this LUN is not fenced. After a node is lost, its VMs fail over only once the host is known to be off (fence agent, or: clusterctl node confirm-off)\n";
-                (FenceClass::None, SETTLE_MS_MIN)
-            }
+        let (class, settle_ms) = if is_fenced {
+            (FenceClass::Reservation, ARRAY_SETTLE_MS)
+        } else {
+            report += "WARNING: this LUN is not fenced. After a node is lost, its VMs fail over only once the host is known to be off (fence agent, or: clusterctl node confirm-off)\n";
+            (FenceClass::None, SETTLE_MS_MIN)
         };
         Ok(wire::AdoptVolumeReply {
             fence_class: class.as_str().into(),

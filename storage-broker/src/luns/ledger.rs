@@ -78,9 +78,10 @@ impl Calls {
                 step,
             }));
             let messages = state.messages.as_ref();
-            match messages.is_some_and(|it| it.send(Ok(wire::LunMessage { message })).is_ok()) {
-                true => drop(state.pending.insert(id, caller)),
-                false => drop(caller),
+            if messages.is_some_and(|it| it.send(Ok(wire::LunMessage { message })).is_ok()) {
+                drop(state.pending.insert(id, caller))
+            } else {
+                drop(caller)
             }
         }
         match answered.await {

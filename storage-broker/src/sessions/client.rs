@@ -113,9 +113,10 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
                 let _ = replies.send(Frame { id, message, data });
             };
             // Any other request runs to its end, because a claim must wait for the storage's answer to it.
-            match is_read {
-                true => drop(reads.spawn(answered)),
-                false => drop(host_util::spawn(answered)),
+            if is_read {
+                drop(reads.spawn(answered))
+            } else {
+                drop(host_util::spawn(answered))
             }
             while reads.try_join_next().is_some() {}
         }
@@ -132,10 +133,11 @@ fn is_private(name: &str) -> bool {
 
 /// Keeps a client from naming a file outside the volume, or a disk's token file.
 fn check_name(name: &str) -> Result<()> {
-    let is_valid = match is_private(name) {
-        true => PrivatePath::parse(name).is_ok_and(|it| it.has_parent()),
+    let is_valid = if is_private(name) {
+        PrivatePath::parse(name).is_ok_and(|it| it.has_parent())
+    } else {
         // An SMB server ignores case.
-        false => name.to_lowercase().parse::<DiskPath>().is_ok(),
+        name.to_lowercase().parse::<DiskPath>().is_ok()
     };
     let invalid = || Failure::Invalid("the file's name is invalid".into());
     is_valid.then_some(()).ok_or_else(invalid)
@@ -157,9 +159,10 @@ fn describe(name: String, found: session_store::FileInfo) -> FileInfo {
 
 impl Known {
     fn writer(&self) -> Result<&Writer> {
-        match is_private(&self.name) {
-            true => Err(Failure::Invalid("a private file cannot change".into())),
-            false => Ok(self.writer.get_or_init(|| self.slot.writer())),
+        if is_private(&self.name) {
+            Err(Failure::Invalid("a private file cannot change".into()))
+        } else {
+            Ok(self.writer.get_or_init(|| self.slot.writer()))
         }
     }
 }

@@ -154,9 +154,12 @@ impl Slot {
         let (was_locked, Some((file, signed_in))) = (state.locked, &mut state.open) else {
             return Err(Failure::NotFound);
         };
-        let check = |present: Token| match present == token || (is_claim && present < token) {
-            true => Ok(()),
-            false => Err(StoreError::NewerToken(present.0)),
+        let check = |present: Token| {
+            if present == token || (is_claim && present < token) {
+                Ok(())
+            } else {
+                Err(StoreError::NewerToken(present.0))
+            }
         };
         if let Some(present) = was_locked {
             check(present).map_err(failure)?;
@@ -265,9 +268,10 @@ impl Writer {
             *checked = if is_due { Instant::now() } else { *checked };
             is_due
         };
-        match is_due && self.slot.state.read().await.locked.is_none() {
-            true => self.slot.check_stored(token).await,
-            false => Ok(()),
+        if is_due && self.slot.state.read().await.locked.is_none() {
+            self.slot.check_stored(token).await
+        } else {
+            Ok(())
         }
     }
 
@@ -351,9 +355,10 @@ impl Writer {
             slot.close(&mut state, &why);
         }
         drop(state);
-        Err(match was_locked {
-            true => slot.explain_loss(token, why).await,
-            false => Failure::Unavailable(why),
+        Err(if was_locked {
+            slot.explain_loss(token, why).await
+        } else {
+            Failure::Unavailable(why)
         })
     }
 }

@@ -30,15 +30,14 @@ impl SessionServer {
     /// Signs in once, and checks that the account can write.
     pub(crate) async fn check_account(&self, writes: bool) -> Result<()> {
         let session = self.shared.pool.session(Purpose::Metadata).await?.session;
-        match writes {
-            true => {
-                session
-                    .create(NewFile::Private)
-                    .await?
-                    .write(0, "test".into())
-                    .await
-            }
-            false => Ok(()),
+        if writes {
+            session
+                .create(NewFile::Private)
+                .await?
+                .write(0, "test".into())
+                .await
+        } else {
+            Ok(())
         }
     }
 

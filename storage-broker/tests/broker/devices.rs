@@ -26,9 +26,10 @@ impl Loop {
         let mut losetup = Command::new("losetup");
         let made = losetup.args(["--find", "--show"]).arg(file).output();
         let made = made.map_err(|error| format!("losetup: {error}"))?;
-        match made.status.success() {
-            true => Ok(Loop(String::from_utf8_lossy(&made.stdout).trim().into())),
-            false => Err(String::from_utf8_lossy(&made.stderr).into_owned()),
+        if made.status.success() {
+            Ok(Loop(String::from_utf8_lossy(&made.stdout).trim().into()))
+        } else {
+            Err(String::from_utf8_lossy(&made.stderr).into_owned())
         }
     }
 

@@ -383,18 +383,19 @@ impl World {
         self.clear_rules();
         for (vm, known) in state.vms.iter() {
             // End a disk export first; the next round starts the VM.
-            self.ask_for(match known.exported {
-                true => Command::ExportDisks {
+            self.ask_for(if known.exported {
+                Command::ExportDisks {
                     vm: *vm,
                     on: None,
                     ends: true,
-                },
-                false => Command::SetDesired {
+                }
+            } else {
+                Command::SetDesired {
                     vm: *vm,
                     desired: Desired::Running,
                     forced: false,
                     on: None,
-                },
+                }
             });
         }
         // Repeat, in case there was no leader.
@@ -551,9 +552,10 @@ impl World {
             },
             _ => SnapshotChange::Take {
                 name: name(&format!("s{number}")),
-                keeps: match self.rng.random_ratio(1, 3) {
-                    true => SnapshotKind::Changes,
-                    false => SnapshotKind::Contents,
+                keeps: if self.rng.random_ratio(1, 3) {
+                    SnapshotKind::Changes
+                } else {
+                    SnapshotKind::Contents
                 },
             },
         };

@@ -72,9 +72,10 @@ impl World {
     /// Arms the deadline timer, which fires slightly late like a real one.
     pub fn arm(&mut self, node: usize, nonce: u64, deadline: u64) {
         let due = deadline.saturating_sub(self.clock(node));
-        let late = match self.rng.random_ratio(1, 30) {
-            true => self.rng.random_range(0..200 * MS),
-            false => self.rng.random_range(0..3 * MS),
+        let late = if self.rng.random_ratio(1, 30) {
+            self.rng.random_range(0..200 * MS)
+        } else {
+            self.rng.random_range(0..3 * MS)
         };
         let at = self.after(node, due) + late;
         self.at(at, Event::Deadline { node, nonce });
@@ -83,9 +84,10 @@ impl World {
     /// Sends a monitor's status to its daemon, sometimes with a long delay.
     pub fn publish(&mut self, node: usize, nonce: u64) {
         let clock = self.clock(node);
-        let late = match self.rng.random_ratio(1, 25) {
-            true => self.rng.random_range(0..500 * MS),
-            false => self.rng.random_range(10..2 * MS),
+        let late = if self.rng.random_ratio(1, 25) {
+            self.rng.random_range(0..500 * MS)
+        } else {
+            self.rng.random_range(10..2 * MS)
         };
         let Some(monitor) = self.hosts[node].monitors.get_mut(&nonce) else {
             return;

@@ -52,9 +52,10 @@ impl World {
         };
         let left_on = monitor.said_quiet && self.mutant == Some(Mutant::CarrierLeftOn);
         // The monitor enables the carrier before it sends `cont`.
-        let wrong = match left_on || cause == Cause::EarlyCont {
-            true => frames::on_the_network(self, node, monitor),
-            false => frames::kept_in(node, monitor, cause),
+        let wrong = if left_on || cause == Cause::EarlyCont {
+            frames::on_the_network(self, node, monitor)
+        } else {
+            frames::kept_in(node, monitor, cause)
         };
         if let Some((invariant, what)) = wrong {
             self.violate(invariant, what);

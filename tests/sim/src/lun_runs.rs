@@ -30,9 +30,10 @@ pub(crate) fn run(args: &Args) -> ExitCode {
         None if mutants.is_empty() => seeds(args),
         None => mutants.iter().filter(|it| !hunt(**it, args)).count() == 0,
     };
-    match has_passed {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if has_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

@@ -164,9 +164,10 @@ impl<C: Clone> Raft<C> {
 
     /// Returns the number of entries that `peer` has acknowledged.
     pub fn matched(&self, peer: usize) -> usize {
-        match peer == self.me {
-            true => self.log.len(),
-            false => self.matched.get(&peer).copied().unwrap_or(0),
+        if peer == self.me {
+            self.log.len()
+        } else {
+            self.matched.get(&peer).copied().unwrap_or(0)
         }
     }
 
@@ -337,12 +338,13 @@ impl<C: Clone> Raft<C> {
             return false;
         }
         let now = self.config().clone();
-        let next = match wanted.voters == now.voters || now.is_joint() || at_once {
-            true => wanted.clone(),
-            false => Config {
+        let next = if wanted.voters == now.voters || now.is_joint() || at_once {
+            wanted.clone()
+        } else {
+            Config {
                 voters: [now.voters.clone(), wanted.voters.clone()].concat(),
                 members: now.members.union(&wanted.members).copied().collect(),
-            },
+            }
         };
         let leader = self.vote.leader();
         self.push(Entry {
@@ -400,9 +402,10 @@ impl<C: Clone> Raft<C> {
             RaftMessage::Vote { vote, last, probe } => {
                 // A candidate that lacks entries changes nothing here, whatever its term.
                 let yes = last >= self.last()
-                    && match probe {
-                        true => vote >= self.vote,
-                        false => self.accept(vote),
+                    && if probe {
+                        vote >= self.vote
+                    } else {
+                        self.accept(vote)
                     };
                 vec![(from, self.voted(vote, probe, yes))]
             }
@@ -499,9 +502,10 @@ impl<C: Clone> Raft<C> {
             return;
         }
         let known = self.log.get(count - 1).map(|entry| entry.leader);
-        let rest = match known == entries.last().map(|entry| entry.leader) {
-            true => self.log.split_off(count),
-            false => Vec::new(),
+        let rest = if known == entries.last().map(|entry| entry.leader) {
+            self.log.split_off(count)
+        } else {
+            Vec::new()
         };
         self.truncate(0);
         for entry in entries.iter().cloned().chain(rest) {

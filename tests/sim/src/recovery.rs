@@ -274,15 +274,14 @@ impl World {
         let asks = |vm: &&Vm| vm.unheard.is_some() && vm.held.is_some();
         let asked = self.truth.state.vms.values().filter(asks);
         for vm in asked.map(|vm| vm.id).collect::<Vec<_>>() {
-            match self.truth.undeleted.contains(&vm) {
-                true => self.ask_to_delete(vm),
-                false => {
-                    let change = VmChange {
-                        accept_disks: true,
-                        ..VmChange::default()
-                    };
-                    self.ask_for(Command::ChangeVm { vm, change });
-                }
+            if self.truth.undeleted.contains(&vm) {
+                self.ask_to_delete(vm)
+            } else {
+                let change = VmChange {
+                    accept_disks: true,
+                    ..VmChange::default()
+                };
+                self.ask_for(Command::ChangeVm { vm, change });
             }
         }
         if self.now + BETWEEN < self.end_at {

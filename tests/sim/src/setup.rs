@@ -74,9 +74,10 @@ pub fn log(
     });
     let machines = disks.iter().enumerate();
     commands.extend(machines.map(|(at, disks)| {
-        let on_isolation = match until_fenced == Some(at) {
-            true => OnIsolation::RunUntilFenced,
-            false => OnIsolation::Freeze,
+        let on_isolation = if until_fenced == Some(at) {
+            OnIsolation::RunUntilFenced
+        } else {
+            OnIsolation::Freeze
         };
         create(&format!("vm{}", at + 1), disks.clone(), on_isolation)
     }));
@@ -128,11 +129,14 @@ pub fn disks(rng: &mut StdRng, machines: usize) -> Vec<Vec<DiskSpec>> {
         DiskSpec::new(storage::volume(server), storage::path(files), 1 << 20)
     };
     (0..machines)
-        .map(|_| match several {
-            false => vec![disk(0)],
-            true => (0..rng.random_range(1..=3))
-                .map(|_| disk(rng.random_range(0..2)))
-                .collect(),
+        .map(|_| {
+            if several {
+                (0..rng.random_range(1..=3))
+                    .map(|_| disk(rng.random_range(0..2)))
+                    .collect()
+            } else {
+                vec![disk(0)]
+            }
         })
         .collect()
 }

@@ -262,10 +262,13 @@ impl Server {
                 file,
                 token,
                 ref blocks,
-            } => match self.copy(file, token, **blocks) {
-                true => done,
-                false => Answer::Refused,
-            },
+            } => {
+                if self.copy(file, token, **blocks) {
+                    done
+                } else {
+                    Answer::Refused
+                }
+            }
             Call::Merge { file } => match self.disk(file) {
                 Some(_) => done,
                 None => Answer::Denied,

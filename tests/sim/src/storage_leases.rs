@@ -122,9 +122,10 @@ impl World {
             LeaseMode::Restart { delay_s },
         ];
         let mode = modes[self.rng.random_range(0..modes.len())];
-        let timing = match self.rng.random() {
-            true => Settings::default().for_new_cluster(),
-            false => Settings::default(),
+        let timing = if self.rng.random() {
+            Settings::default().for_new_cluster()
+        } else {
+            Settings::default()
         };
         let settings = mode.apply(Settings {
             heartbeat_ms: timing.heartbeat_ms,

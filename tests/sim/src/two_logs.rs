@@ -183,9 +183,10 @@ impl History {
             _ => self.back_up_or_restore(side),
         }
         // A guest that has lost its disks to the other cluster notices that at its next write.
-        match self.runs(0) && self.runs(1) && !self.is_overruled {
-            true => Err("both clusters run the VM".into()),
-            false => Ok(()),
+        if self.runs(0) && self.runs(1) && !self.is_overruled {
+            Err("both clusters run the VM".into())
+        } else {
+            Ok(())
         }
     }
 
@@ -194,16 +195,18 @@ impl History {
             return;
         }
         let at = self.random.random_range(0..self.network.len());
-        let message = match is_faulty && self.random.random_ratio(1, 8) {
-            true => self.network[at].clone(),
-            false => self.network.swap_remove(at),
+        let message = if is_faulty && self.random.random_ratio(1, 8) {
+            self.network[at].clone()
+        } else {
+            self.network.swap_remove(at)
         };
         let is_lost = is_faulty && self.random.random_ratio(1, 12);
         match message {
             Message::Request { from, asked } => {
-                let response = match is_lost {
-                    true => Err("timeout".into()),
-                    false => Ok(self.serve(1 - from, asked.request.clone())),
+                let response = if is_lost {
+                    Err("timeout".into())
+                } else {
+                    Ok(self.serve(1 - from, asked.request.clone()))
                 };
                 self.network.push(Message::Response {
                     to: from,

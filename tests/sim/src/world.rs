@@ -187,9 +187,10 @@ impl World {
         for node in 0..count {
             let drift = world.rng.random_range(-60_000..=60_000);
             let comes_later = node >= members;
-            let raft = match comes_later {
-                true => Raft::with(node, Config::default(), Vec::new()),
-                false => Raft::with(node, group.clone(), log.clone()),
+            let raft = if comes_later {
+                Raft::with(node, Config::default(), Vec::new())
+            } else {
+                Raft::with(node, group.clone(), log.clone())
             };
             if comes_later {
                 let boots = world.now + world.rng.random_range(4..20) * S;

@@ -98,9 +98,10 @@ impl Fault {
             100..106 => (Fault::KillServer, short),
             106..111 => (Fault::StopServer, short),
             _ => {
-                let (boot_ms, wall_s) = match rng.random_bool(0.5) {
-                    true => (rng.random_range(BOOT_STEP_MS), 0),
-                    false => (0, rng.random_range(WALL_STEP_S)),
+                let (boot_ms, wall_s) = if rng.random_bool(0.5) {
+                    (rng.random_range(BOOT_STEP_MS), 0)
+                } else {
+                    (0, rng.random_range(WALL_STEP_S))
                 };
                 (Fault::Clock(node, boot_ms, wall_s), Duration::ZERO)
             }
@@ -132,9 +133,12 @@ impl Fault {
 
     /// Injects the fault if it is one of the switches. `nodes` has the names of all nodes.
     fn inject_in_network(&self, nodes: &[&str]) -> anyhow::Result<Option<NetworkFault>> {
-        let to = |networks: &[Network], node: usize, from: &[&str], both: bool| match both {
-            true => Traffic::between(networks, from, &[nodes[node]]),
-            false => Traffic::one_way(networks, from, &[nodes[node]]),
+        let to = |networks: &[Network], node: usize, from: &[&str], both: bool| {
+            if both {
+                Traffic::between(networks, from, &[nodes[node]])
+            } else {
+                Traffic::one_way(networks, from, &[nodes[node]])
+            }
         };
         let all = &Network::CLUSTER;
         let members = [nodes, &["nfs"]].concat();

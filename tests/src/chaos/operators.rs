@@ -115,18 +115,20 @@ impl Operators {
                 let to = self.node(rng);
                 // No migration meets a downtime limit of 1 ms, so many switch to post-copy.
                 let post_copy = rng.random_bool(0.3);
-                let output = match post_copy {
-                    true => format!("migrate {name} to {to}, post-copy"),
-                    false => format!("migrate {name} to {to}"),
+                let output = if post_copy {
+                    format!("migrate {name} to {to}, post-copy")
+                } else {
+                    format!("migrate {name} to {to}")
                 };
                 let request = VmMigrateRequest {
                     change: change(),
                     name,
                     to,
                     downtime_max_ms: u32::from(post_copy),
-                    hot_guest: match post_copy {
-                        true => HotGuest::PostCopy.into(),
-                        false => HotGuest::Usual.into(),
+                    hot_guest: if post_copy {
+                        HotGuest::PostCopy.into()
+                    } else {
+                        HotGuest::Usual.into()
                     },
                     ..VmMigrateRequest::default()
                 };

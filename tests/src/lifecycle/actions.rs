@@ -131,9 +131,10 @@ impl Deck {
                 "there is no action {name}; choose from {}",
                 available.join(", ")
             );
-            let option = match EXTENDED.iter().any(|action| action.name == name) {
-                true => "--extended",
-                false => "--servers",
+            let option = if EXTENDED.iter().any(|action| action.name == name) {
+                "--extended"
+            } else {
+                "--servers"
             };
             ensure!(available.contains(&name), "{name} needs {option}");
         }

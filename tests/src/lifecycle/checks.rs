@@ -194,9 +194,10 @@ impl World {
 
     /// All listed operations; none in a build without them.
     pub fn operations(&self) -> anyhow::Result<Vec<Value>> {
-        match self.features.operations {
-            true => self.cluster.client.list("operation list"),
-            false => Ok(Vec::new()),
+        if self.features.operations {
+            self.cluster.client.list("operation list")
+        } else {
+            Ok(Vec::new())
         }
     }
 

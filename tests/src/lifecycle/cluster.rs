@@ -180,9 +180,12 @@ impl Cluster {
 
     /// Every volume, with the place where it keeps its files.
     pub(super) fn stores(&self) -> BTreeMap<&'static str, Store> {
-        let store = |path: &PathBuf| match path.is_dir() {
-            true => Store::Directory(path.clone()),
-            false => Store::Lun(path.clone()),
+        let store = |path: &PathBuf| {
+            if path.is_dir() {
+                Store::Directory(path.clone())
+            } else {
+                Store::Lun(path.clone())
+            }
         };
         let paths = self.volumes.iter().map(|(name, path)| (*name, store(path)));
         let pool = self.servers.pool.clone();

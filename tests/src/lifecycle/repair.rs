@@ -235,9 +235,12 @@ impl World {
         let (client, mut administrator) = (&self.cluster.client, Administrator::default());
         client.run(&format!("vm stop {name} --force"))?;
         let delete = format!("vm delete {name} --keep-disks");
-        client.eventually(|| match self.vm_exists(name)? {
-            true => administrator.attempt(client, &delete, name, Choice::GiveUpVm),
-            false => Ok(()),
+        client.eventually(|| {
+            if self.vm_exists(name)? {
+                administrator.attempt(client, &delete, name, Choice::GiveUpVm)
+            } else {
+                Ok(())
+            }
         })
     }
 

@@ -91,9 +91,10 @@ impl World {
         &mut self,
         action: impl FnOnce(&mut World) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        match self.one_in(3) {
-            true => self.at_other(action),
-            false => action(self),
+        if self.one_in(3) {
+            self.at_other(action)
+        } else {
+            action(self)
         }
     }
 
@@ -117,9 +118,10 @@ impl World {
 
     /// The names of the common volume: in this cluster, and in the other.
     pub fn common_volume(&self) -> (&'static str, &'static str) {
-        match self.sites.is_at_peer {
-            true => (BORROWED_VOLUME, NFS_VOLUME),
-            false => (NFS_VOLUME, BORROWED_VOLUME),
+        if self.sites.is_at_peer {
+            (BORROWED_VOLUME, NFS_VOLUME)
+        } else {
+            (NFS_VOLUME, BORROWED_VOLUME)
         }
     }
 

@@ -52,9 +52,10 @@ pub struct Setup {
 impl Setup {
     /// Starts a cluster with its volumes and images.
     pub fn start_cluster(&self, folder: &Path, nodes: u8) -> anyhow::Result<Cluster> {
-        let start = match self.is_extended {
-            true => Cluster::start_controlled,
-            false => Cluster::start,
+        let start = if self.is_extended {
+            Cluster::start_controlled
+        } else {
+            Cluster::start
         };
         let mut cluster = start(&self.programs, folder, nodes)?;
         cluster.add_directory(SHARED_VOLUME, None)?;
@@ -245,9 +246,10 @@ impl World {
     pub fn pick_volume(&mut self, choices: &[&'static str]) -> &'static str {
         let mut preferred = self.cluster.servers.names();
         preferred.retain(|it| choices.contains(it));
-        match !preferred.is_empty() && self.one_in(3) {
-            true => self.pick(&preferred),
-            false => self.pick(choices),
+        if !preferred.is_empty() && self.one_in(3) {
+            self.pick(&preferred)
+        } else {
+            self.pick(choices)
         }
     }
 

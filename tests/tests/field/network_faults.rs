@@ -22,9 +22,10 @@ const NAME: &str = "network_faults";
 fn in_lab(
     scenario: impl AsyncFnOnce(&mut NetworkLab) -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<()> {
-    match can_run() && worker_or_skip(NAME) {
-        true => network_lab::run(Guests::Both, scenario),
-        false => Ok(()),
+    if can_run() && worker_or_skip(NAME) {
+        network_lab::run(Guests::Both, scenario)
+    } else {
+        Ok(())
     }
 }
 

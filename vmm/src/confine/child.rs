@@ -221,8 +221,8 @@ impl Launch {
         devices.extend(self.kvm.then_some("/dev/kvm"));
         devices.extend(self.user_faults.then_some(USER_FAULTS));
         host_util::core_dump::rule_out();
-        let mut measures = match nix::unistd::geteuid().is_root() {
-            true => vec![
+        let mut measures = if nix::unistd::geteuid().is_root() {
+            vec![
                 match std::process::id() {
                     1 => holds("processes", "a private PID namespace inside the monitor's"),
                     _ => Measure::missing("processes", "this host does not allow a PID namespace"),
@@ -241,8 +241,9 @@ impl Launch {
                     ),
                     |()| "a read-only root with its program, libraries and BIOS files".into(),
                 ),
-            ],
-            false => ["processes", "network", "mounts"].map(not_root).into(),
+            ]
+        } else {
+            ["processes", "network", "mounts"].map(not_root).into()
         };
         devices.extend(self.written.as_deref().filter(|_| has_root(&measures)));
         let sockets = (self.sockets && is_isolated(&measures)).then_some(SOCKETS);

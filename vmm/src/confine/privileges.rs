@@ -37,9 +37,10 @@ pub(crate) fn dependent_command(program: impl AsRef<std::ffi::OsStr>) -> Command
     let die_with_parent = move || {
         nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?;
         // The parent may have died before that call.
-        match nix::unistd::getppid() == parent {
-            true => Ok(()),
-            false => Err(io::Error::from_raw_os_error(libc::ESRCH)),
+        if nix::unistd::getppid() == parent {
+            Ok(())
+        } else {
+            Err(io::Error::from_raw_os_error(libc::ESRCH))
         }
     };
     let mut command = Command::new(program);

@@ -129,9 +129,10 @@ fn place_of(folder: &Path, path: &Path) -> io::Result<PathBuf> {
 /// Bind-mounts a host file or directory at the same path below `folder`.
 fn bind(folder: &Path, path: &Path) -> io::Result<PathBuf> {
     let place = place_of(folder, path)?;
-    match path.is_dir() {
-        true => std::fs::create_dir(&place)?,
-        false => std::fs::write(&place, "")?,
+    if path.is_dir() {
+        std::fs::create_dir(&place)?
+    } else {
+        std::fs::write(&place, "")?
     }
     mount(Some(path), &place, NONE, MsFlags::MS_BIND, NONE)?;
     Ok(place)

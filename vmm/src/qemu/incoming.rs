@@ -92,9 +92,10 @@ impl StreamSink for IncomingStream {
         // QEMU pauses post-copy only if its stream is invalid, because the engine hides broken connections.
         let has_ended = |it: &MigrationProgress| it.is_over() || it.status == "postcopy-paused";
         let is_complete = progress.wait_for(has_ended).await?.status == "completed";
-        match is_complete {
-            true => Ok(()),
-            false => Err(self.failure().await),
+        if is_complete {
+            Ok(())
+        } else {
+            Err(self.failure().await)
         }
     }
 }

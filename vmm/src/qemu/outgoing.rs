@@ -239,9 +239,10 @@ impl OutgoingStream {
     }
 
     fn lane(&self, socket: UnixStream, layout: StreamLayout, open: &lanes::Open) -> BoxStream {
-        match layout.post_copy {
-            true => lanes::with_return_path(socket, open.clone(), self.attempt.pre_copy.clone()),
-            false => lanes::one_way(socket, open.clone()),
+        if layout.post_copy {
+            lanes::with_return_path(socket, open.clone(), self.attempt.pre_copy.clone())
+        } else {
+            lanes::one_way(socket, open.clone())
         }
     }
 
@@ -365,9 +366,10 @@ impl OutgoingStream {
                 let is_near = rounds.ends_within(sample, FLUSH_EVERY);
                 is_near_end.send_if_modified(|known| std::mem::replace(known, is_near) != is_near);
                 report(StreamEvent::Progress(sample.progress)).await?;
-                let round = match now.is_paused() {
-                    true => rounds.finish(sample),
-                    false => rounds.observe(sample),
+                let round = if now.is_paused() {
+                    rounds.finish(sample)
+                } else {
+                    rounds.observe(sample)
                 };
                 if let Some(round) = round {
                     report(StreamEvent::Round(round)).await?;
@@ -377,9 +379,10 @@ impl OutgoingStream {
                 return Some(());
             }
             let has_stopped = |it: &MigrationProgress| it.is_paused() || it.is_over();
-            let pause = match self.attempt.has_requested_switchover.load(Ordering::SeqCst) {
-                true => SAMPLE_PAUSE_REQUESTED,
-                false => SAMPLE_PAUSE,
+            let pause = if self.attempt.has_requested_switchover.load(Ordering::SeqCst) {
+                SAMPLE_PAUSE_REQUESTED
+            } else {
+                SAMPLE_PAUSE
             };
             drop(timeout(pause, progress.wait_for(has_stopped)).await);
             let has_news = |it: &MigrationProgress| has_stopped(it) || it.pass != now.pass;
@@ -391,9 +394,10 @@ impl OutgoingStream {
 /// Flushes the disks until the sender is dropped.
 async fn flush_ahead(disks: Arc<[Arc<dyn Disk>]>, mut is_near_end: watch::Receiver<bool>) {
     loop {
-        let pause = match *is_near_end.borrow_and_update() {
-            true => FLUSH_EVERY_NEAR_END,
-            false => FLUSH_EVERY,
+        let pause = if *is_near_end.borrow_and_update() {
+            FLUSH_EVERY_NEAR_END
+        } else {
+            FLUSH_EVERY
         };
         if let Ok(Err(_)) = timeout(pause, is_near_end.changed()).await {
             return;

@@ -88,8 +88,9 @@ pub(super) async fn load(sink: &dyn StreamSink, file: &dyn Disk) -> Result<(), H
             return Err(sink.explain(error).await);
         }
     }
-    match sum.digest() == expected {
-        true => Ok(()),
-        false => Err(DAMAGED.into()),
+    if sum.digest() == expected {
+        Ok(())
+    } else {
+        Err(DAMAGED.into())
     }
 }

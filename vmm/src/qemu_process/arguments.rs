@@ -218,9 +218,10 @@ impl CommandLine {
         );
         // Huge pages that the guest reports as free would lose their reservation.
         let has_huge_pages = (file.boot.pc()).is_some_and(|pc| pc.compute.huge_page_mib.is_some());
-        let balloon = match has_huge_pages {
-            true => "virtio-balloon-pci,addr=0x4,deflate-on-oom=on",
-            false => "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on",
+        let balloon = if has_huge_pages {
+            "virtio-balloon-pci,addr=0x4,deflate-on-oom=on"
+        } else {
+            "virtio-balloon-pci,addr=0x4,deflate-on-oom=on,free-page-reporting=on"
         };
         for device in [
             "VGA,addr=0x1",
@@ -254,9 +255,10 @@ impl CommandLine {
 
     /// A disk or NIC. The driver tracks the pluggable ones itself.
     fn guest_device(&mut self, models: &DeviceModels, device: &str, here: &str) {
-        match models.is_pluggable() {
-            true => self.host("-device", format!("{device}{here}")),
-            false => self.device(device, here),
+        if models.is_pluggable() {
+            self.host("-device", format!("{device}{here}"))
+        } else {
+            self.device(device, here)
         }
     }
 
@@ -297,9 +299,10 @@ impl CommandLine {
             self.device(controller, "");
         }
         for ((number, disk), socket) in seen.zip(&inherited.disks) {
-            let access = match disk.read_only {
-                true => ",read-only=on",
-                false => ",discard=unmap",
+            let access = if disk.read_only {
+                ",read-only=on"
+            } else {
+                ",discard=unmap"
             };
             self.export(&format!("nbd{number}"), *socket, access);
             self.host(

@@ -78,9 +78,10 @@ impl ComputeLayout {
         let share_mib = self.boot_memory_mib / nodes / step_mib * step_mib;
         let mut options = Vec::new();
         for node in 0..nodes {
-            let size_mib = match node + 1 == nodes {
-                true => self.boot_memory_mib - node * share_mib,
-                false => share_mib,
+            let size_mib = if node + 1 == nodes {
+                self.boot_memory_mib - node * share_mib
+            } else {
+                share_mib
             };
             options.push(("-object", self.backend(&format!("ram{node}"), size_mib)));
             options.push(("-numa", format!("node,nodeid={node},memdev=ram{node}")));

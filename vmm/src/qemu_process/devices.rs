@@ -52,9 +52,10 @@ impl DeviceModels {
             kvm: file.qemu.as_ref().is_some_and(|qemu| qemu.kvm),
             network_boot: pc.network_boot,
             is_uefi: pc.firmware != Firmware::Bios,
-            io_threads: match pc.hardware_revision >= HardwareRevision::V3 {
-                true => (queues as usize).min(file.disks.len().max(1)),
-                false => 0,
+            io_threads: if pc.hardware_revision >= HardwareRevision::V3 {
+                (queues as usize).min(file.disks.len().max(1))
+            } else {
+                0
             },
         }
     }
@@ -83,9 +84,10 @@ impl DeviceModels {
             NetworkBoot::Last => LAST_BOOT_INDEX + slot,
         };
         // OVMF has its own virtio driver, which Secure Boot accepts.
-        match self.is_uefi && model == NicModel::Virtio {
-            true => format!("romfile=,bootindex={index}"),
-            false => format!("romsize={ROM_BYTES},bootindex={index}"),
+        if self.is_uefi && model == NicModel::Virtio {
+            format!("romfile=,bootindex={index}")
+        } else {
+            format!("romsize={ROM_BYTES},bootindex={index}")
         }
     }
 
@@ -113,12 +115,11 @@ impl DeviceModels {
         if disk.bus == Bus::Virtio {
             kind += &self.queues("num-queues");
         }
-        let names = match self.is_pluggable() {
-            true => format!("id={}", device_id(Device::Disk(slot as u8))),
-            false => {
-                let index = self.boot_index(CDROMS + number);
-                format!("drive=disk{number},bootindex={index}")
-            }
+        let names = if self.is_pluggable() {
+            format!("id={}", device_id(Device::Disk(slot as u8)))
+        } else {
+            let index = self.boot_index(CDROMS + number);
+            format!("drive=disk{number},bootindex={index}")
         };
         let serial = match (&disk.serial, disk.bus) {
             (None, _) => format!("disk-{slot}"),
@@ -151,9 +152,10 @@ impl DeviceModels {
             NicModel::Virtio => "virtio-net-pci",
             NicModel::E1000e => "e1000e",
         };
-        let name = match self.is_pluggable() {
-            true => format!("id={}", device_id(Device::Nic(slot as u8))),
-            false => format!("netdev=net{number}"),
+        let name = if self.is_pluggable() {
+            format!("id={}", device_id(Device::Nic(slot as u8)))
+        } else {
+            format!("netdev=net{number}")
         };
         let mtu = nic.mtu.map(|mtu| format!(",host_mtu={mtu}"));
         format!(

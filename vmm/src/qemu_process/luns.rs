@@ -66,12 +66,13 @@ fn open(wwid: &Wwid, device: &Path) -> Result<OpenLun, LunError> {
         minor(number)
     ));
     // The kernel reuses device names, but not that of an open device.
-    match has_wwid(&attributes, wwid) {
-        true => Ok(OpenLun { file, attributes }),
-        false => Err(LunError::Replaced {
+    if has_wwid(&attributes, wwid) {
+        Ok(OpenLun { file, attributes })
+    } else {
+        Err(LunError::Replaced {
             wwid: wwid.clone(),
             device: device.into(),
-        }),
+        })
     }
 }
 

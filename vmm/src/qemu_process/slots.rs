@@ -22,9 +22,10 @@ pub(super) const HOTPLUG_BRIDGES: [&str; 2] = [
 ];
 
 pub(super) fn nic(revision: HardwareRevision, slot: usize) -> String {
-    match revision >= HardwareRevision::V4 {
-        true => format!("bus=nics,addr={:#x}", slot + 1),
-        false => format!("addr={:#x}", FIRST_NIC + slot),
+    if revision >= HardwareRevision::V4 {
+        format!("bus=nics,addr={:#x}", slot + 1)
+    } else {
+        format!("addr={:#x}", FIRST_NIC + slot)
     }
 }
 
@@ -83,9 +84,10 @@ pub(super) fn lun(number: usize, path: usize) -> usize {
 }
 
 pub(super) fn cdrom(number: usize, on_scsi: bool) -> String {
-    match on_scsi {
-        true => format!("scsi-cd,bus=scsi.0,scsi-id={}", DISKS_MAX + number),
-        false => format!("ide-cd,bus=ide.{}", SATA_ON_BOARD + number),
+    if on_scsi {
+        format!("scsi-cd,bus=scsi.0,scsi-id={}", DISKS_MAX + number)
+    } else {
+        format!("ide-cd,bus=ide.{}", SATA_ON_BOARD + number)
     }
 }
 

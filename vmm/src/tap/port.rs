@@ -146,9 +146,10 @@ fn is_tagged(nic: &MachineNic) -> bool {
 }
 
 fn check_untagged(nic: &MachineNic) -> Result<(), PortError> {
-    match is_tagged(nic) {
-        true => Err(PortError::UnsupportedOnNat),
-        false => Ok(()),
+    if is_tagged(nic) {
+        Err(PortError::UnsupportedOnNat)
+    } else {
+        Ok(())
     }
 }
 

@@ -89,9 +89,10 @@ fn make_native(port: u32, vlan: u16) -> io::Result<()> {
 
 /// Describes a range for [`change`]. The kernel refuses a range of one VLAN.
 fn range((first, last): (u16, u16)) -> Vec<(u16, u16)> {
-    match first == last {
-        true => vec![(0, first)],
-        false => vec![(VLAN_INFO_RANGE_BEGIN, first), (VLAN_INFO_RANGE_END, last)],
+    if first == last {
+        vec![(0, first)]
+    } else {
+        vec![(VLAN_INFO_RANGE_BEGIN, first), (VLAN_INFO_RANGE_END, last)]
     }
 }
 

@@ -98,9 +98,10 @@ fn wrapper(generics: &Generics, signature: &str, body: &str) -> String {
 fn members(syntax: Syntax, path: &str, generics: &Generics) -> Vec<Check> {
     let item = syntax.item;
     let mark = if is_format(item) { FORMAT_MARK } else { "" };
-    let invoke = |name: &str, arguments: String| match generics.is_empty() {
-        true => vec![format!("{name}!({arguments});{mark}")],
-        false => {
+    let invoke = |name: &str, arguments: String| {
+        if generics.is_empty() {
+            vec![format!("{name}!({arguments});{mark}")]
+        } else {
             let body = format!("{name}!(it => {arguments});");
             vec![wrapper(generics, &format!("(it: {})", syntax.self_type), &body) + mark]
         }
@@ -283,9 +284,10 @@ fn trait_checks(syntax: Syntax, name: &str, mut generics: Generics) -> Vec<Check
     let mut checks = vec![has_bounds("This", &it["bounds"])];
     for item in items() {
         let path = format!("<This as {name}>::{}", item.name());
-        checks.push(match is_type(&item) {
-            true => has_bounds(&path, &item.inner().1["bounds"]),
-            false => value(caller, item, &path, &generics),
+        checks.push(if is_type(&item) {
+            has_bounds(&path, &item.inner().1["bounds"])
+        } else {
+            value(caller, item, &path, &generics)
         });
     }
     if it["is_dyn_compatible"] == true && !items().any(|item| is_type(&item)) {
@@ -400,13 +402,14 @@ fn implementations<'a>(items: impl Iterator<Item = Syntax<'a>>) -> Vec<Check> {
     }
     let checks = traits.into_iter().map(|((ty, generics), bounds)| {
         let bounds = Vec::from_iter(bounds).join(" + ");
-        vec![match generics.is_empty() {
-            true => format!("implements!({ty}: {bounds});"),
-            false => wrapper(
+        vec![if generics.is_empty() {
+            format!("implements!({ty}: {bounds});")
+        } else {
+            wrapper(
                 &generics,
                 &format!("(it: Box<{ty}>) -> Box<impl ?Sized + {bounds}>"),
                 "it",
-            ),
+            )
         }]
     });
     checks.collect()

@@ -92,9 +92,10 @@ fn public_paths(
             .products
             .iter()
             .any(|it| it.name == definition.path[0]);
-        let paths = match is_ours {
-            true => Vec::from_iter(exports.shortest_path(definition).cloned()),
-            false => likely_paths(definition),
+        let paths = if is_ours {
+            Vec::from_iter(exports.shortest_path(definition).cloned())
+        } else {
+            likely_paths(definition)
         };
         paths
             .iter()

@@ -38,9 +38,10 @@ fn module_of(file: &str) -> Module {
 }
 
 fn file_of(module: &Module) -> String {
-    match module.is_empty() {
-        true => "lib.rs".to_owned(),
-        false => format!("{}.rs", module.join("/")),
+    if module.is_empty() {
+        "lib.rs".to_owned()
+    } else {
+        format!("{}.rs", module.join("/"))
     }
 }
 

@@ -209,8 +209,9 @@ async fn copy(
         next = rest.message().await?;
     }
     target.flush()?;
-    match written == size_bytes {
-        true => Ok(()),
-        false => Err(incomplete()),
+    if written == size_bytes {
+        Ok(())
+    } else {
+        Err(incomplete())
     }
 }

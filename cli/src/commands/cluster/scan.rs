@@ -318,8 +318,9 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             }
         }
     }
-    Ok(match refused.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::from(exit::IN_PART),
+    Ok(if refused.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(exit::IN_PART)
     })
 }

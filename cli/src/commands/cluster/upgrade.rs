@@ -66,12 +66,13 @@ fn verdict(reply: &UpgradeStatusReply) -> String {
         .filter(|node| node.newest > *level)
         .map(|node| node.node.as_str())
         .collect();
-    match newer.is_empty() {
-        true => format!("the cluster is at level {level}, the highest that its nodes support"),
-        false => format!(
+    if newer.is_empty() {
+        format!("the cluster is at level {level}, the highest that its nodes support")
+    } else {
+        format!(
             "the cluster is at level {level}; a higher level is supported only by {}, so upgrade the other nodes next",
             newer.join(", ")
-        ),
+        )
     }
 }
 

@@ -39,9 +39,10 @@ pub(super) async fn sign_in(
                 ));
             }
             "code" => {
-                let question = match proof.totp_secret.is_empty() {
-                    true => "one-time code or recovery code",
-                    false => "code of the previous second factor, or a recovery code",
+                let question = if proof.totp_secret.is_empty() {
+                    "one-time code or recovery code"
+                } else {
+                    "code of the previous second factor, or a recovery code"
                 };
                 proof.code = prompt::text(question, "--code CODE")?;
             }

@@ -53,11 +53,12 @@ impl TrustArgs {
             "{shown}\nIs this the root that `clusterctl cluster ca show` prints on a node?"
         );
         // `--yes` does not apply, because a script would then send its password to any server.
-        match prompt::is_possible() && output::confirm(false, &question)? {
-            true => Ok(Some(root)),
-            false => Err(CliError::untrusted(&format!(
+        if prompt::is_possible() && output::confirm(false, &question)? {
+            Ok(Some(root))
+        } else {
+            Err(CliError::untrusted(&format!(
                 "{shown}, which is not confirmed"
-            ))),
+            )))
         }
     }
 }

@@ -253,9 +253,10 @@ pub(crate) fn print_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliE
         warn(plan);
     }
     c.print(plan, plan_text(plan))?;
-    Ok(match each_plan(plan).any(|plan| plan.cannot_move > 0) {
-        true => ExitCode::from(exit::IN_PART),
-        false => ExitCode::SUCCESS,
+    Ok(if each_plan(plan).any(|plan| plan.cannot_move > 0) {
+        ExitCode::from(exit::IN_PART)
+    } else {
+        ExitCode::SUCCESS
     })
 }
 
@@ -415,11 +416,12 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
 }
 
 fn uncordoned_line(node: &str, without_kvm: &[String]) -> String {
-    match without_kvm.iter().any(|it| it == node) {
-        true => format!(
+    if without_kvm.iter().any(|it| it == node) {
+        format!(
             "{node} is uncordoned, but accepts no VMs because it lacks KVM; see: clusterctl node check {node}"
-        ),
-        false => format!("✔ {node} accepts VMs again"),
+        )
+    } else {
+        format!("✔ {node} accepts VMs again")
     }
 }
 

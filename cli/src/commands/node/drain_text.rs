@@ -30,9 +30,10 @@ pub(super) fn retry_text(history: &[MigrationView], retry: &MigrationView) -> Op
         |it: &&MigrationView| it.state() == MigrationState::Aborted && it.id != retry.id;
     let aborted = history.iter().filter(is_earlier);
     let failed = aborted.max_by_key(|it| it.ended_at_ms)?;
-    let next = match failed.to == retry.to {
-        true => "again",
-        false => retry.to.as_str(),
+    let next = if failed.to == retry.to {
+        "again"
+    } else {
+        retry.to.as_str()
     };
     Some(format!(
         "{} did not move to {}: {}; trying {next}",
@@ -160,16 +161,18 @@ pub(super) fn drain_line(status: &DrainStatus) -> String {
 fn drain_summary(status: &DrainStatus) -> String {
     let node = &status.node;
     // VMs that have left for another cluster do not fail back.
-    let failback = match status.returning.is_empty() && status.gone > status.shut_down {
-        true => "",
-        false => " --failback",
+    let failback = if status.returning.is_empty() && status.gone > status.shut_down {
+        ""
+    } else {
+        " --failback"
     };
     match status.state() {
         DrainState::Drained => format!(
             "✔ {node} is drained{} · {} migrated{}{}{}\n  to return it to service: clusterctl uncordon {node}{failback}",
-            match status.power_off.is_empty() {
-                true => " and safe to power off",
-                false => "",
+            if status.power_off.is_empty() {
+                " and safe to power off"
+            } else {
+                ""
             },
             output::counted(status.gone.saturating_sub(status.shut_down), "VM"),
             match status.gone.saturating_sub(status.shut_down) {

@@ -53,8 +53,9 @@ pub(super) async fn run(c: &Context, args: LabelArgs) -> Result<ExitCode, CliErr
     }
     let nodes = super::list(&mut connection).await?;
     let labels = &super::named(&nodes, &args.node)?.labels;
-    match labels.is_empty() {
-        true => c.print(labels, format!("{} has no labels", args.node)),
-        false => c.print(labels, format!("{}  {}", args.node, labels_text(labels))),
+    if labels.is_empty() {
+        c.print(labels, format!("{} has no labels", args.node))
+    } else {
+        c.print(labels, format!("{}  {}", args.node, labels_text(labels)))
     }
 }

@@ -65,9 +65,10 @@ pub(super) async fn run(c: &Context, args: MaintainArgs) -> Result<ExitCode, Cli
     connection.require_scheduler().await?;
     let mut nodes = list(&mut connection).await?;
     nodes.sort_by_key(|node| node.leader);
-    let names = match args.all {
-        true => nodes.iter().map(|node| node.name.clone()).collect(),
-        false => args.nodes.clone(),
+    let names = if args.all {
+        nodes.iter().map(|node| node.name.clone()).collect()
+    } else {
+        args.nodes.clone()
     };
     for name in &names {
         named(&nodes, name)?;
@@ -238,11 +239,12 @@ impl Maintenance<'_> {
             .stdout(Stdio::from(std::io::stderr()))
             .status()
             .await?;
-        match status.success() {
-            true => Ok(()),
-            false => Err(CliError::local(format!(
+        if status.success() {
+            Ok(())
+        } else {
+            Err(CliError::local(format!(
                 "the command failed ({status}), and the node stays drained"
-            ))),
+            )))
         }
     }
 

@@ -77,9 +77,10 @@ pub(crate) async fn migrate(
     let plan = reply.plan.unwrap_or_default();
     if dry_run {
         c.print(&plan, describe(&plan))?;
-        return Ok(match plan.problem.is_empty() {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
+        return Ok(if plan.problem.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
         });
     }
     match c.output {

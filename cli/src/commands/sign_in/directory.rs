@@ -146,9 +146,12 @@ async fn check(c: &Context, user: String) -> Result<ExitCode, CliError> {
 fn verdict(reply: &DirectoryCheckReply, name: &str) -> (String, u8) {
     let servers = reply.servers.iter();
     let mut lines: Vec<String> = servers
-        .map(|it| match it.problem.is_empty() {
-            true => format!("✔ {}", it.server),
-            false => format!("✘ {}: {}", it.server, it.problem),
+        .map(|it| {
+            if it.problem.is_empty() {
+                format!("✔ {}", it.server)
+            } else {
+                format!("✘ {}: {}", it.server, it.problem)
+            }
         })
         .collect();
     let working = reply.servers.iter().filter(|it| it.problem.is_empty());

@@ -86,11 +86,12 @@ impl GroupArgs {
                 group.tags.clone_from(&tags);
             }
         }
-        match groups.is_empty() {
-            true => Err(CliError::local(
+        if groups.is_empty() {
+            Err(CliError::local(
                 "no group has a role, so nobody could sign in; use --admin-group, --operator-group or --viewer-group",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
@@ -105,11 +106,12 @@ fn named<'g>(
     let entries: Vec<_> = entries
         .filter(|it| is_same(&it.group, name.trim()))
         .collect();
-    match entries.is_empty() {
-        true => Err(CliError::Local(format!(
+    if entries.is_empty() {
+        Err(CliError::Local(format!(
             "the group `{name}` has no role; see: clusterctl auth show"
-        ))),
-        false => Ok(entries),
+        )))
+    } else {
+        Ok(entries)
     }
 }
 

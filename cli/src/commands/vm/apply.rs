@@ -64,9 +64,12 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
     for document in documents {
         let name = document.name.clone();
         let planned = plan(c, &mut connection, &args, document, is_single).await;
-        plans.push(planned.map_err(|error| match is_single {
-            true => error,
-            false => error.about(&format!("nothing was changed, because {name} was refused")),
+        plans.push(planned.map_err(|error| {
+            if is_single {
+                error
+            } else {
+                error.about(&format!("nothing was changed, because {name} was refused"))
+            }
         })?);
     }
     if !args.diff && !confirm_removals(c, &plans)? {
@@ -139,9 +142,10 @@ async fn plan(
     request.dry_run = false;
     request.defined = dry_run.before.as_ref().map(|before| before.defined);
     // The server takes a repeated request ID for a retry.
-    request.change = match is_single {
-        true => c.change(),
-        false => c.change_of(&request.name),
+    request.change = if is_single {
+        c.change()
+    } else {
+        c.change_of(&request.name)
     };
     Ok(Plan { request, dry_run })
 }
@@ -215,9 +219,10 @@ async fn apply_all(
         return result;
     }
     for outcome in outcomes {
-        match outcome.created || outcome.changes.is_empty() {
-            true => output::text(outcome.text)?,
-            false => output::text(format!("{}:\n{}", outcome.name, outcome.text))?,
+        if outcome.created || outcome.changes.is_empty() {
+            output::text(outcome.text)?
+        } else {
+            output::text(format!("{}:\n{}", outcome.name, outcome.text))?
         }
     }
     result
@@ -231,9 +236,10 @@ async fn apply(
     Plan { request, dry_run }: Plan,
 ) -> Result<Outcome, CliError> {
     let (name, before) = (request.name.clone(), dry_run.before.clone());
-    let reply = match args.diff {
-        true => dry_run,
-        false => connection.operations.vm_apply(request).await?.into_inner(),
+    let reply = if args.diff {
+        dry_run
+    } else {
+        connection.operations.vm_apply(request).await?.into_inner()
     };
     let Some(before) = before else {
         if let Some(vm) = reply.after.filter(|_| !args.diff) {
@@ -277,9 +283,10 @@ async fn apply(
 
 fn creation(name: String, is_plan: bool) -> Outcome {
     Outcome {
-        text: match is_plan {
-            true => format!("{name} does not exist, and would be created"),
-            false => format!("✔ created {name}"),
+        text: if is_plan {
+            format!("{name} does not exist, and would be created")
+        } else {
+            format!("✔ created {name}")
         },
         created: true,
         changes: vec![Change {

@@ -28,11 +28,13 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown =
-            |value: &String| match value.len() > SHOWN_MAX || value.contains(char::is_control) {
-                true => format!("({} bytes)", value.len()),
-                false => value.clone(),
-            };
+        let shown = |value: &String| {
+            if value.len() > SHOWN_MAX || value.contains(char::is_control) {
+                format!("({} bytes)", value.len())
+            } else {
+                value.clone()
+            }
+        };
         let [from, to] = [&self.from, &self.to].map(|it| it.as_ref().map_or("none".into(), shown));
         write!(f, "{}: {from} → {to}", self.what)
     }

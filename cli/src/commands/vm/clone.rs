@@ -116,9 +116,10 @@ async fn clone_in_steps(
             args.name
         )));
     }
-    let disks = match vm.disks.is_empty() {
-        true => Vec::new(),
-        false => copy_disks(c, &mut connection, &vm, &args.name, args.volume.as_deref()).await?,
+    let disks = if vm.disks.is_empty() {
+        Vec::new()
+    } else {
+        copy_disks(c, &mut connection, &vm, &args.name, args.volume.as_deref()).await?
     };
     attach_disks(&mut spec, &disks);
     super::devices::keep_revision(&mut spec);

@@ -49,16 +49,15 @@ fn keys(argument: &str) -> Result<Vec<String>, CliError> {
     let path = Path::new(argument);
     let looks_like_key = argument.contains("AAAA") || argument.contains("----");
     // Such an argument is never repeated, because it may be a private key.
-    let (text, source) = match looks_like_key && !path.exists() {
-        true => (argument.to_owned(), "--ssh-key".to_owned()),
-        false => {
-            let text = text_file::try_read(path, KEY_FILE_BYTES_MAX).map_err(|error| {
-                CliError::Local(format!(
-                    "--ssh-key {argument} is neither a public key nor a file of keys: {error}"
-                ))
-            })?;
-            (text, format!("--ssh-key {argument}"))
-        }
+    let (text, source) = if looks_like_key && !path.exists() {
+        (argument.to_owned(), "--ssh-key".to_owned())
+    } else {
+        let text = text_file::try_read(path, KEY_FILE_BYTES_MAX).map_err(|error| {
+            CliError::Local(format!(
+                "--ssh-key {argument} is neither a public key nor a file of keys: {error}"
+            ))
+        })?;
+        (text, format!("--ssh-key {argument}"))
     };
     ssh_keys::parse(&text).map_err(|error| CliError::Local(format!("{source}: {error}")))
 }

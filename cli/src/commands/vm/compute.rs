@@ -43,16 +43,18 @@ fn is_off(text: &str) -> bool {
 }
 
 fn number_or_off(text: &str) -> Result<u32, ValueError> {
-    match is_off(text) {
-        true => Ok(0),
-        false => (text.trim().parse()).map_err(|_| ValueError::Expected("a number, auto or off")),
+    if is_off(text) {
+        Ok(0)
+    } else {
+        (text.trim().parse()).map_err(|_| ValueError::Expected("a number, auto or off"))
     }
 }
 
 fn mib_or_off(text: &str) -> Result<u64, ValueError> {
-    match is_off(text) {
-        true => Ok(0),
-        false => Ok(quantity::mib(text)?),
+    if is_off(text) {
+        Ok(0)
+    } else {
+        Ok(quantity::mib(text)?)
     }
 }
 

@@ -241,9 +241,10 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
             overwrite_disks: asks_for_test_guest,
         }),
     };
-    let on_isolation = match args.run_until_fenced {
-        true => OnIsolation::RunUntilFenced,
-        false => args.on_isolation.unwrap_or(OnIsolation::Freeze),
+    let on_isolation = if args.run_until_fenced {
+        OnIsolation::RunUntilFenced
+    } else {
+        args.on_isolation.unwrap_or(OnIsolation::Freeze)
     };
     let mut spec = VmSpec {
         vcpus: args.cpu.unwrap_or(vcpus),
@@ -310,9 +311,10 @@ async fn choose_firmware(
     else {
         return Ok(());
     };
-    let files = match first.existing && !on_device {
-        true => volume::files(connection, &first.volume).await?,
-        false => Vec::new(),
+    let files = if first.existing && !on_device {
+        volume::files(connection, &first.volume).await?
+    } else {
+        Vec::new()
     };
     let mut former = disk_files::group(files).into_values();
     let former = former.find(|vm| vm.disks.iter().any(|file| file.path == first.path));

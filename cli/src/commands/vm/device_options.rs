@@ -54,9 +54,10 @@ pub(super) fn set_limit(
         "write-rate" => &mut limits.write_bytes_s,
         _ => return Ok(false),
     };
-    let value = match name.ends_with("rate") || is_off(value) {
-        true => bytes_s(value)?,
-        false => (value.parse()).map_err(|_| ValueError::Property("IOPS", "a number, or off"))?,
+    let value = if name.ends_with("rate") || is_off(value) {
+        bytes_s(value)?
+    } else {
+        (value.parse()).map_err(|_| ValueError::Property("IOPS", "a number, or off"))?
     };
     *limit = (value != 0).then_some(value);
     Ok(true)
@@ -159,9 +160,12 @@ pub(super) fn describe_limits(limits: Option<DiskLimits>) -> String {
     let it = limits.unwrap_or_default();
     let iops = |iops: u64| format!("{iops} IOPS");
     // Decimal rates are shown as they were typed.
-    let rate = |bytes: u64| match bytes.is_multiple_of(1_000) {
-        true => format!("{} MB/s", bytes as f64 / 1e6),
-        false => format!("{}/s", output::bytes(bytes)),
+    let rate = |bytes: u64| {
+        if bytes.is_multiple_of(1_000) {
+            format!("{} MB/s", bytes as f64 / 1e6)
+        } else {
+            format!("{}/s", output::bytes(bytes))
+        }
     };
     let all = [
         (it.iops.map(iops), ""),

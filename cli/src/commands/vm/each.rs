@@ -93,9 +93,10 @@ pub(crate) async fn run(c: &Context, args: EachArgs, parser: Parser) -> Result<E
     if c.output == Format::Table {
         eprintln!("✘ {} of {count} failed: {}", failed.len(), failed.join(","));
     }
-    Ok(ExitCode::from(match failed.len() < names.len() {
-        true => exit::IN_PART,
-        false => exit::FAILED,
+    Ok(ExitCode::from(if failed.len() < names.len() {
+        exit::IN_PART
+    } else {
+        exit::FAILED
     }))
 }
 
@@ -167,8 +168,9 @@ fn select(args: &EachArgs, vms: &[VmView]) -> Result<Vec<String>, CliError> {
     };
     let selected = vms.iter().filter(is_selected);
     let names: Vec<String> = selected.map(|vm| vm.name.clone()).collect();
-    match names.is_empty() {
-        true => Err(not_found("no VM matches the selection".into())),
-        false => Ok(names),
+    if names.is_empty() {
+        Err(not_found("no VM matches the selection".into()))
+    } else {
+        Ok(names)
     }
 }

@@ -115,9 +115,10 @@ struct Import {
 
 impl Import {
     fn read(args: &ImportArgs) -> Result<Import, ImportError> {
-        let file = match args.file.is_dir() {
-            true => detect::definition_in(&args.file, args.from.ending())?,
-            false => args.file.clone(),
+        let file = if args.file.is_dir() {
+            detect::definition_in(&args.file, args.from.ending())?
+        } else {
+            args.file.clone()
         };
         let (mut vm, package) = parse(args, &file).map_err(|error| {
             let mut head = Vec::new();
@@ -186,12 +187,13 @@ fn complete(vm: &mut SourceVm, args: &ImportArgs, file: &Path) {
         },
     };
     if args.name.is_none() && vm.name != original {
-        vm.changed.push(match original.is_empty() {
-            true => format!(
+        vm.changed.push(if original.is_empty() {
+            format!(
                 "the VM has no name, and is named {} after its file (--name)",
                 vm.name
-            ),
-            false => format!("the name {original} becomes {} (--name)", vm.name),
+            )
+        } else {
+            format!("the name {original} becomes {} (--name)", vm.name)
         });
     }
     vm.os = args.os.unwrap_or(vm.os);

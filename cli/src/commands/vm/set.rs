@@ -392,9 +392,10 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         false => super::hotplug::wait(c, &mut connection, &before, &after).await?,
     };
     let (all, after) = (changes::as_of(&before, &after, &latest), latest);
-    let words = match args.accept_disks {
-        true => format!("✔ accepted the disk files of {name}"),
-        false => changes::describe(&after, &all, args.dry_run),
+    let words = if args.accept_disks {
+        format!("✔ accepted the disk files of {name}")
+    } else {
+        changes::describe(&after, &all, args.dry_run)
     };
     for mac in removed_static_nics(
         &changes::desired_spec(&before),

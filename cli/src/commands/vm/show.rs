@@ -99,12 +99,13 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if let (Some(now), Some(next)) = (&vm.spec, &vm.next) {
         let pending = changes::between(now, next).into_iter();
-        lines.extend(
-            pending.map(|change| match vm.hotplugging.contains(&change.what) {
-                true => format!("hot-plugging {change}"),
-                false => format!("next start   {change}"),
-            }),
-        );
+        lines.extend(pending.map(|change| {
+            if vm.hotplugging.contains(&change.what) {
+                format!("hot-plugging {change}")
+            } else {
+                format!("next start   {change}")
+            }
+        }));
     }
     if !vm.hotplug_failure.is_empty() {
         lines.push(format!("not added    {}", vm.hotplug_failure));
@@ -243,9 +244,12 @@ fn hardware(vm: &VmView) -> Vec<String> {
     lines.extend(
         nics.map(|(number, nic)| format!("nic {number}        {} {}", nic.mac, describe_nic(nic))),
     );
-    lines.extend(vm.agent.then(|| match vm.addresses.is_empty() {
-        true => "agent        running, reports no address".to_owned(),
-        false => format!("addresses    {}", vm.addresses.join(", ")),
+    lines.extend(vm.agent.then(|| {
+        if vm.addresses.is_empty() {
+            "agent        running, reports no address".to_owned()
+        } else {
+            format!("addresses    {}", vm.addresses.join(", "))
+        }
     }));
     lines
 }

@@ -117,9 +117,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 description: description.unwrap_or_default(),
                 ..VmSnapshotRequest::default()
             };
-            let taken = match memory {
-                true => take_with_memory(c, &mut connection, &vm, &name, kind).await?,
-                false => take_as(c, &mut connection, &vm, &name, kind).await?,
+            let taken = if memory {
+                take_with_memory(c, &mut connection, &vm, &name, kind).await?
+            } else {
+                take_as(c, &mut connection, &vm, &name, kind).await?
             };
             match c.output {
                 Format::Json => output::json(&taken)?,
@@ -230,11 +231,12 @@ pub(super) async fn require_templates(
     option: &str,
 ) -> Result<(), CliError> {
     let level = cluster_model::replicated::level::TEMPLATES;
-    match crate::operations::has_level(connection, level).await? {
-        true => Ok(()),
-        false => Err(CliError::Local(format!(
+    if crate::operations::has_level(connection, level).await? {
+        Ok(())
+    } else {
+        Err(CliError::Local(format!(
             "{option} needs format level {level}; see: clusterctl cluster upgrade status"
-        ))),
+        )))
     }
 }
 
@@ -257,9 +259,10 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
     };
     vec![
         snapshot.name.clone(),
-        match snapshot.taken {
-            true => output::utc(snapshot.at_ms),
-            false => "pending".into(),
+        if snapshot.taken {
+            output::utc(snapshot.at_ms)
+        } else {
+            "pending".into()
         },
         snapshot
             .used_bytes
@@ -367,11 +370,12 @@ async fn take_with_memory(
         asked.memory_mib
     );
     let snapshot = wait_until_taken(c, connection, asked, name).await?;
-    match snapshot.memory {
-        true => Ok(snapshot),
-        false => Err(CliError::Local(format!(
+    if snapshot.memory {
+        Ok(snapshot)
+    } else {
+        Err(CliError::Local(format!(
             "snapshot {name} has the disks of {vm}, but its memory was not saved; see: clusterctl vm show {vm}"
-        ))),
+        )))
     }
 }
 

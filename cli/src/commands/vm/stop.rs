@@ -35,18 +35,17 @@ pub(super) async fn run(c: &Context, name: &str, force: bool) -> Result<ExitCode
     eprintln!(
         "Waiting up to {guest_s} s for {name} to shut down. To power it off now: clusterctl vm stop {name} --force"
     );
-    let wait = match c.timeout_given && timeout_s.is_none() {
-        true => c.timeout,
-        false => c
-            .timeout
-            .max(Duration::from_secs(guest_s.into()) + POWER_OFF_TIMEOUT),
+    let wait = if c.timeout_given && timeout_s.is_none() {
+        c.timeout
+    } else {
+        c.timeout
+            .max(Duration::from_secs(guest_s.into()) + POWER_OFF_TIMEOUT)
     };
     let vm = wait_for(&mut connection, name, VmState::Stopped, wait).await?;
-    let message = match vm.shutdown_timed_out {
-        true => {
-            format!("! {name} is stopped: the guest did not shut down in time and was powered off")
-        }
-        false => format!("✔ {name} is stopped"),
+    let message = if vm.shutdown_timed_out {
+        format!("! {name} is stopped: the guest did not shut down in time and was powered off")
+    } else {
+        format!("✔ {name} is stopped")
     };
     c.print(&vm, message)
 }

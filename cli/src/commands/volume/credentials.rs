@@ -73,9 +73,10 @@ fn read(path: &Path) -> Result<Vec<u8>, CliError> {
     let failed = |why: &dyn std::fmt::Display| {
         CliError::Local(format!("cannot read {}: {why}", path.display()))
     };
-    let input: Box<dyn Read> = match path == Path::new("-") {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(|error| failed(&error))?),
+    let input: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(path).map_err(|error| failed(&error))?)
     };
     let mut bytes = Vec::new();
     let length = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);

@@ -54,9 +54,10 @@ pub(super) fn yes_or_no(yes: bool) -> &'static str {
 
 /// Formats the nodes with access, including redirected ones: `all (n1 through n3)`.
 fn nodes(volume: &VolumeView) -> String {
-    let all = match volume.nodes.is_empty() {
-        true => "all".to_owned(),
-        false => volume.nodes.join(","),
+    let all = if volume.nodes.is_empty() {
+        "all".to_owned()
+    } else {
+        volume.nodes.join(",")
     };
     let redirected = volume.redirected.iter();
     let redirected: Vec<String> = redirected

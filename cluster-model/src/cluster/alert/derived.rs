@@ -134,9 +134,10 @@ fn of_lost_node(state: &ClusterState, node: &Node) -> (&'static str, String) {
 /// The alert for a VM that is held or waits.
 fn of_vm(state: &ClusterState, vm: &Vm) -> Option<(&'static str, String)> {
     let name = &vm.name;
-    let hold = match vm.is_held_needlessly() {
-        true => vm.disk_mismatch(),
-        false => state.hold_reason(vm),
+    let hold = if vm.is_held_needlessly() {
+        vm.disk_mismatch()
+    } else {
+        state.hold_reason(vm)
     };
     let (kind, mut says) = if let Some(reason) = hold {
         (

@@ -109,9 +109,10 @@ fn health(is_cut: impl Fn(u64, u64) -> bool) -> (Vec<&'static str>, Option<Strin
         }));
         let mut links = Vec::new();
         for peer in (1..=3).filter(|peer| *peer != node) {
-            let second = match is_cut(node, peer) || is_cut(peer, node) {
-                true => LinkState::Down,
-                false => LinkState::Up,
+            let second = if is_cut(node, peer) || is_cut(peer, node) {
+                LinkState::Down
+            } else {
+                LinkState::Up
             };
             for (network, state) in [("default", LinkState::Up), ("storage", second)] {
                 let (peer, is_active) = (NodeId(peer), network == "default");

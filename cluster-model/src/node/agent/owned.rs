@@ -327,12 +327,13 @@ impl Owned<'_> {
             MonitorPhase::Running => {
                 let acts = self.running(monitor);
                 // Device and snapshot changes come last, because they can keep failing on a full volume.
-                match acts.is_empty() {
-                    true => (self.change_devices(monitor))
+                if acts.is_empty() {
+                    (self.change_devices(monitor))
                         .or_else(|| self.keep_snapshots(monitor))
                         .into_iter()
-                        .collect(),
-                    false => acts,
+                        .collect()
+                } else {
+                    acts
                 }
             }
         }
@@ -411,17 +412,18 @@ impl Owned<'_> {
             && let MigrationState::Active { expects, .. } = &migration.state
             && part.is_none_or(|part| part.id != migration.id)
         {
-            return vec![match migration.options.is_in_place() {
-                true => Act::CopyDisks {
+            return vec![if migration.options.is_in_place() {
+                Act::CopyDisks {
                     vm,
                     migration: migration.id,
                     nonce: monitor.nonce,
-                },
-                false => Act::Send {
+                }
+            } else {
+                Act::Send {
                     vm,
                     migration: migration.id,
                     expects: *expects,
-                },
+                }
             }];
         }
         let Some(part) = part else {

@@ -22,9 +22,10 @@ pub(super) fn next_acts(state: &ClusterState, view: &NodeView) -> impl Iterator<
     mine.retain(|vm| {
         let is_copied = |disk: &Disk| disk.image.is_some() && disk.backing.is_none();
         let is_copy = vm.preparation_fills() || vm.disks.iter().any(is_copied);
-        let (count, max) = match is_copy {
-            true => (&mut copies, COPIES_MAX),
-            false => (&mut others, OTHERS_MAX),
+        let (count, max) = if is_copy {
+            (&mut copies, COPIES_MAX)
+        } else {
+            (&mut others, OTHERS_MAX)
         };
         *count += 1;
         (has_begun(vm) || *count <= max) && !view.flows.contains_key(&vm.id)

@@ -411,9 +411,12 @@ fn host_failure_counts_but_log_failure_does_not() {
         };
         let mut bench = Bench::new(&world, S, start);
         let mut inner = good(&world, vm, token);
-        let ended = bench.run(|last, step, seen| match last == fails {
-            true => Answer::Failed(Failure::new(kind, "no")),
-            false => inner(last, step, seen),
+        let ended = bench.run(|last, step, seen| {
+            if last == fails {
+                Answer::Failed(Failure::new(kind, "no"))
+            } else {
+                inner(last, step, seen)
+            }
         });
         assert!(ended.failed, "{fails}");
         assert_eq!(!ended.learnt.is_empty(), counts, "{fails}");

@@ -105,9 +105,10 @@ impl HeldLease {
             .position(|(sent, _)| *sent == sequence)?;
         let answered = self.under_way.remove(at)?;
         let newest = self.under_way.back().copied().unwrap_or(answered);
-        let (_, sent_ns) = match self.safeguards.hold(Safeguard::LeaseFromSending) {
-            true => answered,
-            false => newest,
+        let (_, sent_ns) = if self.safeguards.hold(Safeguard::LeaseFromSending) {
+            answered
+        } else {
+            newest
         };
         let deadline_ns = sent_ns.saturating_add(u64::from(grant.lease_ms) * NS_IN_MS);
         (deadline_ns > self.deadline_ns).then(|| {

@@ -99,9 +99,10 @@ fn forgetting_either_copy_deletes_nothing_and_ends_the_dispute() {
         scene.exchange();
         let advice = scene.a.state.remotes.obstacle(migration).unwrap();
         assert!(advice.contains("vm forget"), "{advice}");
-        let world = match forgets_source {
-            true => &mut scene.a,
-            false => &mut scene.b,
+        let world = if forgets_source {
+            &mut scene.a
+        } else {
+            &mut scene.b
         };
         let (vm, ownership) = (web(world).id, web(world).ownership.clone());
         if let Some(node) = ownership.owner {

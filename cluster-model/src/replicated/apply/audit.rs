@@ -155,9 +155,10 @@ impl ClusterState {
         }
         for (sequence, report) in (0..).zip(reports) {
             let activity = report.activity.clone().shortened();
-            let list = match activity.refused.is_empty() {
-                true => &mut self.trust.accesses,
-                false => &mut self.trust.refusals,
+            let list = if activity.refused.is_empty() {
+                &mut self.trust.accesses
+            } else {
+                &mut self.trust.refusals
             };
             let mut record = AuditRecord {
                 index,
@@ -229,9 +230,12 @@ fn is_repeated_by(earlier: &AuditRecord, later: &AuditRecord) -> bool {
 fn push_activity(list: &mut VecDeque<Arc<AuditRecord>>, record: AuditRecord) {
     list.push_back(Arc::new(record));
     if list.len() > ACTIVITIES_MAX {
-        let of_caller = oldest_over_share(list, |it| match it.asked.token.is_empty() {
-            true => (it.node.as_str(), ""),
-            false => (it.node.as_str(), it.actor.as_str()),
+        let of_caller = oldest_over_share(list, |it| {
+            if it.asked.token.is_empty() {
+                (it.node.as_str(), "")
+            } else {
+                (it.node.as_str(), it.actor.as_str())
+            }
         });
         let of_node = || oldest_over_share(list, |it| (it.node.as_str(), ""));
         let dropped = of_caller.or_else(of_node).unwrap_or(0);

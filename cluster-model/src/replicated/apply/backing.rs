@@ -205,9 +205,10 @@ impl ClusterState {
         let owner = self.leftovers.get(&Leftover::key(volume, disk));
         let needs_it = self.adopted_map(volume, disk).is_some()
             || self.leftover_with_map(volume, path).is_some();
-        match needs_it && owner.is_some_and(|it| it.keep) {
-            true => bad("file", text!(FileIsBlockMap, path, disk)),
-            false => Ok(()),
+        if needs_it && owner.is_some_and(|it| it.keep) {
+            bad("file", text!(FileIsBlockMap, path, disk))
+        } else {
+            Ok(())
         }
     }
 
@@ -261,9 +262,10 @@ impl ClusterState {
 
     /// Explains how a VM's unfilled disks stop reading their image.
     fn fill_remedy(&self, vm: &Vm) -> String {
-        match vm.ownership.owner.is_some() || self.preparing_node(vm).is_some() {
-            true => text!(BackedFillingVm, vm = vm.name),
-            false => text!(BackedStoppedVm, vm = vm.name),
+        if vm.ownership.owner.is_some() || self.preparing_node(vm).is_some() {
+            text!(BackedFillingVm, vm = vm.name)
+        } else {
+            text!(BackedStoppedVm, vm = vm.name)
         }
     }
 }

@@ -14,9 +14,10 @@ impl Volume {
     /// Returns the command that records a changed test result. A quick test can miss late WRITEs, so it never shortens
     /// the settle time.
     pub fn certified(&self, fence: FenceClass, settle_ms: u32, thorough: bool) -> Option<Command> {
-        let settle_ms = match thorough {
-            true => settle_ms,
-            false => settle_ms.max(self.settle_ms),
+        let settle_ms = if thorough {
+            settle_ms
+        } else {
+            settle_ms.max(self.settle_ms)
         };
         let differs = (fence, settle_ms) != (self.fence, self.settle_ms);
         differs.then_some(Command::CertifyVolume {
@@ -53,9 +54,10 @@ impl ClusterState {
             return Ok(Outcome::Nothing);
         }
         // Fence classes sort from strongest to weakest.
-        let severity = match fence > before {
-            true => Severity::Error,
-            false => Severity::Info,
+        let severity = if fence > before {
+            Severity::Error
+        } else {
+            Severity::Info
         };
         let detail = text!(
             VolumeCertified,

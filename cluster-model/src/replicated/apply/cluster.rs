@@ -287,9 +287,10 @@ impl ClusterState {
                 (true, 0) => text!(AfterReboot).into(),
                 (true, some) => text!(AfterRebootWithVms, vms = counted(some, text!(NounVm))),
             };
-            let severity = match ended.is_empty() {
-                true => Severity::Info,
-                false => Severity::Error,
+            let severity = if ended.is_empty() {
+                Severity::Info
+            } else {
+                Severity::Error
             };
             let mut objects = vec![Object::Node(node)];
             objects.extend(ended.iter().map(|&vm| Object::Vm(vm)));
@@ -359,12 +360,13 @@ impl ClusterState {
     pub(super) fn raise_level(&mut self, entry: &mut Entry<'_>, to: u32) -> Applied {
         if to != self.level + 1 {
             // The request is a repeat, or skips a level.
-            return match to <= self.level {
-                true => Ok(Outcome::Nothing),
-                false => Err(Rejection::TooNew {
+            return if to <= self.level {
+                Ok(Outcome::Nothing)
+            } else {
+                Err(Rejection::TooNew {
                     needs: to,
                     level: self.level,
-                }),
+                })
             };
         }
         if let Some(node) = self.behind(to).next() {

@@ -108,9 +108,10 @@ impl ClusterState {
             expects,
             destination = self.node_label(to),
             claimed,
-            post_copy = match post_copy {
-                true => text!(PostCopyFollows),
-                false => "",
+            post_copy = if post_copy {
+                text!(PostCopyFollows)
+            } else {
+                ""
             }
         );
         self.note(

@@ -156,10 +156,10 @@ impl ClusterState {
             .filter(|disk| !disk.made)
         {
             // A file with an already issued token belongs to another VM, unless its name is generated.
-            disk.since = match known.supports_hotplug() && disk.path.ends_with(&own_ending(disk.id))
-            {
-                true => known.ownership.token,
-                false => self.token_last.next().ok_or(Rejection::TokensUsedUp)?,
+            disk.since = if known.supports_hotplug() && disk.path.ends_with(&own_ending(disk.id)) {
+                known.ownership.token
+            } else {
+                self.token_last.next().ok_or(Rejection::TokensUsedUp)?
             };
         }
         let mut changed = Vm {
@@ -339,12 +339,13 @@ fn describe_changes(before: &Vm, after: &Vm) -> String {
         .iter()
         .filter(|(field, value)| old.get(*field) != Some(value));
     let mut words: Vec<String> = changed
-        .map(
-            |(field, value)| match value.is_object() || value.is_array() || field == "notes" {
-                true => field.clone(),
-                false => text!(FieldSet, field, value = value.to_string().trim_matches('"')),
-            },
-        )
+        .map(|(field, value)| {
+            if value.is_object() || value.is_array() || field == "notes" {
+                field.clone()
+            } else {
+                text!(FieldSet, field, value = value.to_string().trim_matches('"'))
+            }
+        })
         .collect();
     words.extend(
         old.keys()

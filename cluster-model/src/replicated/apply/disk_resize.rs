@@ -122,12 +122,13 @@ impl ClusterState {
         // An earlier resize call may still be in flight.
         if disk.grows_to.is_some() || disk.grown_under == Some(known.ownership.token) {
             // The record must still show that a lost host may write.
-            let cause = match self.level >= PREPARED_DISKS
+            let cause = if self.level >= PREPARED_DISKS
                 && owner.is_none()
                 && self.lost_host_may_write(known)
             {
-                true => known.ownership.cause,
-                false => OwnershipCause::Rekey,
+                known.ownership.cause
+            } else {
+                OwnershipCause::Rekey
             };
             self.tokens_left(1)?;
             self.change_owner(entry, vm, owner, cause, true)?;

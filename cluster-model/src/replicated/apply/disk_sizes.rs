@@ -67,9 +67,10 @@ impl ClusterState {
         let Some(disk) = vm.disks.iter().find(|disk| self.may_be_larger(vm, disk)) else {
             return Ok(());
         };
-        let next_step = match self.level >= LOSSLESS_RECOVERY {
-            true => text!(HintReachVolume),
-            false => text!(HintStartOrFinalize),
+        let next_step = if self.level >= LOSSLESS_RECOVERY {
+            text!(HintReachVolume)
+        } else {
+            text!(HintStartOrFinalize)
         };
         bad(
             "disks",

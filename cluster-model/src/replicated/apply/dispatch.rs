@@ -144,10 +144,13 @@ impl ClusterState {
             Command::SetNetwork { name, network } => {
                 self.set_network(entry, name, network.as_ref())
             }
-            Command::DeleteVm { vm, keep_disks } => match keep_disks {
-                true => self.delete_vm(entry, *vm, Disposal::Keep),
-                false => self.delete_vm(entry, *vm, Disposal::Trash),
-            },
+            Command::DeleteVm { vm, keep_disks } => {
+                if keep_disks {
+                    self.delete_vm(entry, *vm, Disposal::Keep)
+                } else {
+                    self.delete_vm(entry, *vm, Disposal::Trash)
+                }
+            }
             Command::Lun {
                 volume,
                 node,
@@ -187,10 +190,13 @@ impl ClusterState {
                 larger,
                 comparison,
             } => self.volume_measured(entry, *volume, larger, comparison.as_ref()),
-            Command::EndExport { vm, export } => match self.vm(*vm)?.export == Some(*export) {
-                true => self.end_export(entry, *vm),
-                false => Ok(Outcome::Nothing),
-            },
+            Command::EndExport { vm, export } => {
+                if self.vm(*vm)?.export == Some(*export) {
+                    self.end_export(entry, *vm)
+                } else {
+                    Ok(Outcome::Nothing)
+                }
+            }
             Command::ExportDisks { vm, ends: true, .. } => self.end_export(entry, *vm),
             Command::ExportDisks { vm, on, .. } => self.export_disks(entry, *vm, *on),
             Command::StartVm {

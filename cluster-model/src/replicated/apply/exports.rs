@@ -46,9 +46,10 @@ impl ClusterState {
         let is_exclusive = self.level >= EXCLUSIVE_EXPORTS;
         let known = self.vm_mut(vm)?;
         if known.exported {
-            return match is_exclusive {
-                true => Err(Rejection::Exported { vm }),
-                false => Ok(Outcome::Nothing),
+            return if is_exclusive {
+                Err(Rejection::Exported { vm })
+            } else {
+                Ok(Outcome::Nothing)
             };
         }
         if let Some(owner) = known.ownership.owner {

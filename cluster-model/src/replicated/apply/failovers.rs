@@ -104,9 +104,10 @@ impl ClusterState {
         {
             report.closed = true;
             let report = report.clone();
-            let severity = match report.vms.values().all(Option::is_some) {
-                true => Severity::Info,
-                false => Severity::Warn,
+            let severity = if report.vms.values().all(Option::is_some) {
+                Severity::Info
+            } else {
+                Severity::Warn
             };
             let detail = text!(
                 FailoverClosed,

@@ -56,9 +56,10 @@ impl ClusterState {
                 of: vm.name.to_string(),
                 since: disk.since,
                 // A disk added after the VM's last token may carry any token issued so far.
-                token: match disk.id.0 / DiskId::EACH == vm.id.0 {
-                    true => vm.ownership.token,
-                    false => self.token_last,
+                token: if disk.id.0 / DiskId::EACH == vm.id.0 {
+                    vm.ownership.token
+                } else {
+                    self.token_last
                 },
                 at_ms: entry.at_ms,
                 // A file whose creation never completed is deleted.
@@ -151,9 +152,10 @@ impl ClusterState {
             });
         }
         if self.trashed(volume, path).is_some() {
-            return match keep {
-                true => self.restore_file(entry, volume, path),
-                false => Ok(Outcome::Nothing),
+            return if keep {
+                self.restore_file(entry, volume, path)
+            } else {
+                Ok(Outcome::Nothing)
             };
         }
         if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {

@@ -282,9 +282,12 @@ impl ClusterState {
         };
         let coming = self.images.iter();
         let coming = coming.filter(|(_, image)| image.content.is_none());
-        let stranded = coming.filter(move |(name, image)| match image.through == me {
-            true => !brings(name),
-            false => leads && is_gone(image.through),
+        let stranded = coming.filter(move |(name, image)| {
+            if image.through == me {
+                !brings(name)
+            } else {
+                leads && is_gone(image.through)
+            }
         });
         stranded.map(|(name, image)| (name, image.token))
     }

@@ -125,14 +125,13 @@ impl ClusterState {
         self.scheduling.isolated.insert(node, isolation);
         let (kept, taken): (Vec<VmId>, Vec<VmId>) =
             (self.vms.ids_owned_by(node)).partition(|vm| keep.contains(vm));
-        match is_alive {
-            true => self.note_isolation(entry, node, &kept, why),
-            false => {
-                let (name, vms) = (self.node_label(node), counted(kept.len(), text!(NounVm)));
-                let detail = text!(NodeLostUnobserved, name, vms);
-                let (objects, why) = (objects(node, &kept), Some(why.clone()));
-                self.note(entry, Severity::Error, objects, "node.lost", detail, why);
-            }
+        if is_alive {
+            self.note_isolation(entry, node, &kept, why)
+        } else {
+            let (name, vms) = (self.node_label(node), counted(kept.len(), text!(NounVm)));
+            let detail = text!(NodeLostUnobserved, name, vms);
+            let (objects, why) = (objects(node, &kept), Some(why.clone()));
+            self.note(entry, Severity::Error, objects, "node.lost", detail, why);
         }
         self.take_from_isolated(entry, node, &taken, why)?;
         self.hold_unfenced_fills(entry, node)?;

@@ -261,9 +261,10 @@ impl LunRecord {
             if file.stage == FileStage::Draft {
                 file.stage = FileStage::Deleted(SegmentSet::default());
             }
-            file.holder = match file.is_deleted() {
-                true => Some(reporter),
-                false => file.successor.take(),
+            file.holder = if file.is_deleted() {
+                Some(reporter)
+            } else {
+                file.successor.take()
             };
             file.held_since = index;
         }

@@ -180,12 +180,11 @@ impl ClusterState {
         self.migration_slot(from, true)?;
         self.migration_slot(to, false)?;
         // Record the transport, so that later settings do not affect this migration.
-        let transport = match self.level >= TRANSPORTS {
-            true => {
-                let options = &self.migration(id)?.options;
-                options.in_force(self.vm(vm)?, self).transport
-            }
-            false => None,
+        let transport = if self.level >= TRANSPORTS {
+            let options = &self.migration(id)?.options;
+            options.in_force(self.vm(vm)?, self).transport
+        } else {
+            None
         };
         let disks = self.destination_disks(id)?;
         let reserved = self.take_token()?;

@@ -151,9 +151,10 @@ impl ClusterState {
 
     fn open_operation(&self, id: OperationId) -> Result<Arc<Operation>, Rejection> {
         let operation = self.operation(id)?;
-        match operation.is_open() {
-            true => Ok(operation),
-            false => refuse(text!(OperationAlreadyEnded, id)),
+        if operation.is_open() {
+            Ok(operation)
+        } else {
+            refuse(text!(OperationAlreadyEnded, id))
         }
     }
 

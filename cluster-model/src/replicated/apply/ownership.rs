@@ -212,9 +212,10 @@ impl ClusterState {
         known.unheard = None;
         known.stale = None;
         let cause = known.ownership.cause;
-        let runs = match known.exported {
-            true => text!(DisksExportedOn, vm = known.name),
-            false => text!(RunsOn, vm = known.name),
+        let runs = if known.exported {
+            text!(DisksExportedOn, vm = known.name)
+        } else {
+            text!(RunsOn, vm = known.name)
         };
         self.scheduling.former_owners.remove(&vm);
         self.leave_old_disks(vm);
@@ -425,9 +426,10 @@ impl ClusterState {
             ReleaseReason::NotItsDisks(how) => {
                 settle = true;
                 known.held = Some(super::clip(how.clone(), super::DETAIL_BYTES_MAX));
-                let detail = match known.ownership.activated && level >= OWNER_RECORDS {
-                    true => text!(VmStoppedAndHeld, name, how),
-                    false => text!(VmNotStarted, name, how),
+                let detail = if known.ownership.activated && level >= OWNER_RECORDS {
+                    text!(VmStoppedAndHeld, name, how)
+                } else {
+                    text!(VmNotStarted, name, how)
                 };
                 (Severity::Error, "vm.held", detail)
             }

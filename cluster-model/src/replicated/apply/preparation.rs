@@ -61,9 +61,10 @@ impl Vm {
 impl ClusterState {
     /// Refuses a command that needs all disk files of a stopped VM, at their requested sizes.
     pub(super) fn check_disks_prepared(&self, vm: &Vm) -> Result<(), Rejection> {
-        match self.level >= PREPARED_DISKS && vm.needs_preparation() {
-            true => bad("disks", vm.preparation_advice()),
-            false => Ok(()),
+        if self.level >= PREPARED_DISKS && vm.needs_preparation() {
+            bad("disks", vm.preparation_advice())
+        } else {
+            Ok(())
         }
     }
 
@@ -122,9 +123,10 @@ impl ClusterState {
 
     fn check_preparer(&self, vm: VmId, node: NodeId, token: Token) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
-        match known.ownership.token == token && self.preparing_node(known) == Some(node) {
-            true => Ok(()),
-            false => Err(stale(known, text!(ExpectedOwner, node, token))),
+        if known.ownership.token == token && self.preparing_node(known) == Some(node) {
+            Ok(())
+        } else {
+            Err(stale(known, text!(ExpectedOwner, node, token)))
         }
     }
 

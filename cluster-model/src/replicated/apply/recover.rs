@@ -26,9 +26,10 @@ impl ClusterState {
         says: &str,
     ) -> Applied {
         let last = self.token_last.0;
-        let left_out = match entry.safeguards.hold(Safeguard::RecoveryLeavesTokensOut) {
-            true => leaves_out.max(TOKENS_LEFT_OUT),
-            false => 0,
+        let left_out = if entry.safeguards.hold(Safeguard::RecoveryLeavesTokensOut) {
+            leaves_out.max(TOKENS_LEFT_OUT)
+        } else {
+            0
         };
         let left_out = left_out.min((Token::LIMIT - last) / 2);
         self.tokens_left(left_out as usize + self.vms.len())?;
@@ -36,9 +37,10 @@ impl ClusterState {
         self.distrust_ownership(entry);
         if self.level >= ASKS_FOR_DISKS {
             for vm in self.vms.values_mut() {
-                let has_unique_names = match self.level >= LOSSLESS_RECOVERY {
-                    true => vm.disks.iter().all(has_generated_name),
-                    false => vm.has_generated_disk_names(),
+                let has_unique_names = if self.level >= LOSSLESS_RECOVERY {
+                    vm.disks.iter().all(has_generated_name)
+                } else {
+                    vm.has_generated_disk_names()
                 };
                 if !has_unique_names {
                     // A VM that has not run since the previous recovery keeps that range of unknown tokens too.

@@ -199,9 +199,10 @@ impl ClusterState {
     }
 
     fn check_foreign_token(&self, token: Token) -> Result<(), Rejection> {
-        match token <= self.token_last.max(FOREIGN_TOKEN_MAX) {
-            true => Ok(()),
-            false => refuse(text!(ForeignTokenTooHigh, token)),
+        if token <= self.token_last.max(FOREIGN_TOKEN_MAX) {
+            Ok(())
+        } else {
+            refuse(text!(ForeignTokenTooHigh, token))
         }
     }
 
@@ -230,9 +231,10 @@ impl ClusterState {
             if keep && !has_data && !force {
                 return refuse(text!(MoveMayBeIncomplete, id));
             }
-            let decision = match keep {
-                true => Decision::Committed(import.reserved),
-                false => Decision::Aborted(reason.into()),
+            let decision = if keep {
+                Decision::Committed(import.reserved)
+            } else {
+                Decision::Aborted(reason.into())
             };
             // A paused guest's memory is stale if the source has resumed it since, so the VM starts from its disks.
             let (cluster, key) = (import.cluster.clone(), import.key);

@@ -111,9 +111,10 @@ impl ClusterState {
         self.vms.insert(vm, replaced);
         // The next start claims the files above the token of their last writer, and waits for its late writes.
         self.grant(entry, vm, None, OwnershipCause::Release, true, token)?;
-        let detail = match has_trash {
-            true => text!(DisksReplaced, name),
-            false => text!(DisksReplacedAndKept, name),
+        let detail = if has_trash {
+            text!(DisksReplaced, name)
+        } else {
+            text!(DisksReplacedAndKept, name)
         };
         let (objects, kind) = (vec![Object::Vm(vm)], "vm.disks-replaced");
         self.note(entry, Severity::Info, objects, kind, detail, None);

@@ -253,11 +253,12 @@ impl ClusterState {
 }
 
 fn check_period(field: &str, seconds: u32) -> Result<(), Rejection> {
-    match (1..=PERIOD_S_MAX).contains(&seconds) {
-        true => Ok(()),
-        false => Err(Rejection::BadSpec {
+    if (1..=PERIOD_S_MAX).contains(&seconds) {
+        Ok(())
+    } else {
+        Err(Rejection::BadSpec {
             field: field.into(),
             problem: text!(InvalidPeriod, seconds),
-        }),
+        })
     }
 }

@@ -93,9 +93,10 @@ impl ClusterState {
     }
 
     fn check_revision(&self, name: &str, expects: LogIndex) -> Result<(), Rejection> {
-        match self.user_named(name)?.revision == expects {
-            true => Ok(()),
-            false => bad(text!(FieldUser), text!(UserChangedMeanwhile, name)),
+        if self.user_named(name)?.revision == expects {
+            Ok(())
+        } else {
+            bad(text!(FieldUser), text!(UserChangedMeanwhile, name))
         }
     }
 
@@ -198,9 +199,10 @@ impl ClusterState {
         }
         if let Some(id) = &session.parent {
             let has_code = |it: &Arc<Session>| it.handover_hash.is_some();
-            let is_usable = match session.is_handed_over {
-                true => self.sign_in.sessions.get(id).is_some_and(has_code),
-                false => tokens.contains_key(id),
+            let is_usable = if session.is_handed_over {
+                self.sign_in.sessions.get(id).is_some_and(has_code)
+            } else {
+                tokens.contains_key(id)
             };
             if !is_usable {
                 return Err(TrustRefusal::UnknownAccessToken { id: id.clone() }.into());

@@ -28,9 +28,10 @@ fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
 
 impl Vm {
     pub(super) fn check_not_partly_reverted(&self) -> Result<(), Rejection> {
-        match self.revert_begun {
-            true => bad(text!(RevertBegun, vm = self.name)),
-            false => Ok(()),
+        if self.revert_begun {
+            bad(text!(RevertBegun, vm = self.name))
+        } else {
+            Ok(())
         }
     }
 }
@@ -92,9 +93,10 @@ impl ClusterState {
         let files_fit = self.leftovers.len() + vm.disks.len() * USER_SNAPSHOTS_MAX <= LEFTOVERS_MAX;
         if self.level < SNAPSHOT_MERGES {
             let what = text!(LimitSnapshotChain);
-            return match files_fit && vm.snapshots.len() < USER_SNAPSHOTS_MAX {
-                true => Ok(()),
-                false => too_many(what, USER_SNAPSHOTS_MAX),
+            return if files_fit && vm.snapshots.len() < USER_SNAPSHOTS_MAX {
+                Ok(())
+            } else {
+                too_many(what, USER_SNAPSHOTS_MAX)
             };
         }
         let (what, max) = match (keeps, temporary) {
@@ -275,9 +277,10 @@ impl ClusterState {
         known.reverts_to = differs.then_some(id);
         known.revert_begun &= differs;
         known.resumes_from = None;
-        let when = match differs {
-            true => text!(RevertsAtNextStart),
-            false => text!(RevertUnneeded),
+        let when = if differs {
+            text!(RevertsAtNextStart)
+        } else {
+            text!(RevertUnneeded)
         };
         let detail = text!(RevertRequested, name, vm = known.name, when);
         self.note(

@@ -525,12 +525,13 @@ pub(super) fn check_bridge(field: &str, bridge: &str) -> Result<(), Rejection> {
 }
 
 pub(super) fn check_vlan(field: &str, vlan: Option<u16>) -> Result<(), Rejection> {
-    match vlan.is_none_or(|vlan| VLANS.contains(&vlan)) {
-        true => Ok(()),
-        false => bad(
+    if vlan.is_none_or(|vlan| VLANS.contains(&vlan)) {
+        Ok(())
+    } else {
+        bad(
             field,
             text!(InvalidVlan, min = VLANS.start(), max = VLANS.end()),
-        ),
+        )
     }
 }
 

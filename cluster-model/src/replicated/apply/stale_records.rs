@@ -198,9 +198,10 @@ impl ClusterState {
     /// Refuses other disks before the comparison, unless they are all on other volumes: the unchecked one may be lost.
     pub(super) fn check_disk_change(&self, vm: &Vm, disks: &[Disk]) -> Result<(), Rejection> {
         let is_used = |volume| disks.iter().any(|disk| disk.volume == volume);
-        match vm.unchecked_volumes().any(is_used) {
-            true => self.check_compared(vm),
-            false => Ok(()),
+        if vm.unchecked_volumes().any(is_used) {
+            self.check_compared(vm)
+        } else {
+            Ok(())
         }
     }
 

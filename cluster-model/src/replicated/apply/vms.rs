@@ -93,9 +93,10 @@ impl Vm {
 
     /// Rejects the deletion of a protected VM.
     pub fn check_unprotected(&self) -> Result<(), Rejection> {
-        match self.spec.protected {
-            true => bad(text!(FieldVm), text!(VmProtected, vm = self.name)),
-            false => Ok(()),
+        if self.spec.protected {
+            bad(text!(FieldVm), text!(VmProtected, vm = self.name))
+        } else {
+            Ok(())
         }
     }
 

@@ -88,9 +88,10 @@ macro_rules! levels {
         levels!(@field $field $since, !super::table::is_default($field))
     };
     (@field $field:ident $since:ident, $used:expr) => {
-        match $used {
-            true => $since.max(levels!(@field $field)),
-            false => FIRST,
+        if $used {
+            $since.max(levels!(@field $field))
+        } else {
+            FIRST
         }
     };
 }

@@ -83,9 +83,10 @@ impl<'f> CpuHost<'f> {
     }
 
     pub(crate) fn baseline_in(self, settings: &Settings) -> &CpuBaseline {
-        match self.catalog.amd {
-            true => &settings.cpu_baseline_amd,
-            false => &settings.cpu_baseline_intel,
+        if self.catalog.amd {
+            &settings.cpu_baseline_amd
+        } else {
+            &settings.cpu_baseline_intel
         }
     }
 
@@ -220,9 +221,10 @@ impl<'f> CpuRequest<'f> {
             || self.is_host_model() && !self.removes(nesting)
             || added.contains(nesting))
             && catalog.supports(nesting);
-        let is_wanted = |feature: &&str| match catalog.is_in(&catalog.nested, feature) {
-            true => is_nested && (*feature == nesting || !self.removes(feature)),
-            false => {
+        let is_wanted = |feature: &&str| {
+            if catalog.is_in(&catalog.nested, feature) {
+                is_nested && (*feature == nesting || !self.removes(feature))
+            } else {
                 added.contains(feature)
                     || self.has_by_default(catalog, named, feature) && !self.removes(feature)
             }

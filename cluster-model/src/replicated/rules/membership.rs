@@ -19,9 +19,10 @@ pub fn list_has_room(state: &ClusterState, name: &str, address: &str) -> bool {
     let all: usize = nodes
         .map(|node| taken(node.name.as_str(), &node.address))
         .sum();
-    let bytes_max = match state.level >= LARGE_MEMBERSHIP {
-        true => COMPRESSED_MEMBERS_BYTES_MAX,
-        false => MEMBERS_BYTES_MAX,
+    let bytes_max = if state.level >= LARGE_MEMBERSHIP {
+        COMPRESSED_MEMBERS_BYTES_MAX
+    } else {
+        MEMBERS_BYTES_MAX
     };
     all + taken(name, address) <= bytes_max
 }

@@ -25,9 +25,10 @@ pub fn default_offer_mib(total_mib: u64) -> u64 {
 /// The memory that a node without `memory-mib` offers, given the amount that it last registered.
 pub fn continued_offer_mib(total_mib: u64, registered_mib: u64) -> u64 {
     // The total varies slightly between kernels.
-    match total_mib.abs_diff(registered_mib) <= total_mib / 50 {
-        true => total_mib,
-        false => default_offer_mib(total_mib),
+    if total_mib.abs_diff(registered_mib) <= total_mib / 50 {
+        total_mib
+    } else {
+        default_offer_mib(total_mib)
     }
 }
 
@@ -65,9 +66,10 @@ impl ClusterState {
     pub fn footprint_mib(&self, vm: &Vm) -> u64 {
         // A VM's ID is the index of the entry that created it.
         let is_old = self.overhead_since.is_some_and(|since| vm.id.0 < since.0);
-        match is_old && vm.spec.compute().huge_page_mib.is_none() {
-            true => vm.spec.memory_mib,
-            false => self.new_footprint_mib(&vm.spec),
+        if is_old && vm.spec.compute().huge_page_mib.is_none() {
+            vm.spec.memory_mib
+        } else {
+            self.new_footprint_mib(&vm.spec)
         }
     }
 

@@ -124,9 +124,10 @@ pub(crate) fn guest_cpu_features(
             common.common(&other.facts.cpu_features)
         }),
     };
-    match state.level >= HARDWARE_REVISIONS {
-        true => (features.without_nesting(), None),
-        false => (features, None),
+    if state.level >= HARDWARE_REVISIONS {
+        (features.without_nesting(), None)
+    } else {
+        (features, None)
     }
 }
 

@@ -132,9 +132,10 @@ impl ClusterState {
             (volumes.iter()).all(|volume| volume.is_some_and(|volume| volume.reaches(node.id)))
         };
         let has_voter = (self.nodes.values()).any(|it| it.role == NodeRole::Voter && reaches(it));
-        let role = match has_voter {
-            true => NodeRole::Voter,
-            false => NodeRole::Learner,
+        let role = if has_voter {
+            NodeRole::Voter
+        } else {
+            NodeRole::Learner
         };
         (self.nodes.values())
             .filter(move |it| it.role == role && it.liveness == Liveness::Up && reaches(it))

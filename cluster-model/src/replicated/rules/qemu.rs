@@ -116,9 +116,10 @@ pub fn offers<'n>(node: &'n Node, pc: &QemuConfig) -> Result<&'n QemuFacts, Stri
             return Err(text!(NestingUnavailable).into());
         }
         let lacks = request.unmet_on(host).join(", ");
-        return match lacks.is_empty() {
-            true => Ok(facts),
-            false => Err(text!(CpuOptionsUnmet, lacks)),
+        return if lacks.is_empty() {
+            Ok(facts)
+        } else {
+            Err(text!(CpuOptionsUnmet, lacks))
         };
     }
     if pc.has_cpu_options() {
@@ -229,9 +230,10 @@ pub(crate) fn meets_baseline(settings: &Settings, node: &Node, vm: &Vm) -> Resul
     let unmet = CpuHost::of_node(node)
         .and_then(|host| Some(CpuRequest::of_vm(settings, vm, host)?.unmet_on(host)));
     let lacks = unmet.unwrap_or_default().join(", ");
-    match lacks.is_empty() {
-        true => Ok(()),
-        false => Err(text!(CpuBaselineUnmet, lacks)),
+    if lacks.is_empty() {
+        Ok(())
+    } else {
+        Err(text!(CpuBaselineUnmet, lacks))
     }
 }
 

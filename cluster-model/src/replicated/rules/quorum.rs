@@ -41,9 +41,10 @@ pub fn may_go(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
         .collect();
     Err(Rejection::NodeInUse {
         node,
-        reason: match missing.is_empty() {
-            true => text!(OnlyVoter).into(),
-            false => text!(NeededForQuorum, down = missing.join(", ")),
+        reason: if missing.is_empty() {
+            text!(OnlyVoter).into()
+        } else {
+            text!(NeededForQuorum, down = missing.join(", "))
         },
     })
 }

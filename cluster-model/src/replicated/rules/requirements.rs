@@ -49,12 +49,13 @@ impl ClusterState {
     }
 
     pub(super) fn check_kvm(&self, node: &Node) -> Result<(), Rejection> {
-        match self.lacks_kvm(node) {
-            true => Err(Rejection::NodeUnfit {
+        if self.lacks_kvm(node) {
+            Err(Rejection::NodeUnfit {
                 node: node.id,
                 reason: text!(UnfitWithoutKvm).into(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 
@@ -111,9 +112,10 @@ pub(super) fn migration_checks(
             theirs: theirs.version.clone(),
         })
     };
-    let guest = match vm.exported {
-        true => Err(Rejection::Exported { vm: vm.id }),
-        false => qemu::passes(vm, source, destination).map_err(cannot_run(vm, destination)),
+    let guest = if vm.exported {
+        Err(Rejection::Exported { vm: vm.id })
+    } else {
+        qemu::passes(vm, source, destination).map_err(cannot_run(vm, destination))
     };
     once(("guest", guest))
         .chain(once_with(move || ("cpu maker", maker())))
@@ -210,9 +212,10 @@ pub(crate) fn requirements(
 
 /// Whether a VM's snapshots can follow the disks that move. `along` is the result of [`ClusterState::along`].
 pub(crate) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(), Rejection> {
-    match along.disks_made() {
-        true => Ok(()),
-        false => state.check_snapshots_can_move(along),
+    if along.disks_made() {
+        Ok(())
+    } else {
+        state.check_snapshots_can_move(along)
     }
 }
 

@@ -13,9 +13,10 @@ use crate::text::text;
 impl Vm {
     /// Returns the ports that its owner uses, or those of a migration's destination.
     pub fn virtual_ports(&self, is_incoming: bool) -> Vec<VirtualPort> {
-        let set = match is_incoming {
-            true => self.wwpn_set.other(),
-            false => self.wwpn_set,
+        let set = if is_incoming {
+            self.wwpn_set.other()
+        } else {
+            self.wwpn_set
         };
         let adapters = self.pc().into_iter().flat_map(|pc| &pc.san.adapters);
         adapters.map(|adapter| adapter.port(set)).collect()

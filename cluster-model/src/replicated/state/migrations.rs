@@ -50,9 +50,10 @@ impl MigrationOptions {
             .or(vm.spec.migration_transport)
             .or_else(|| owner?.facts.migration_transport)
             .unwrap_or(settings.migration_transport);
-        let transport = match vm.pc().is_some() && state.level < USED_TRANSPORTS {
-            true => Transport::Tcp,
-            false => transport,
+        let transport = if vm.pc().is_some() && state.level < USED_TRANSPORTS {
+            Transport::Tcp
+        } else {
+            transport
         };
         let or = |asked: u32, otherwise: u32| if asked == 0 { otherwise } else { asked };
         let downtime_max_ms = vm.spec.downtime_max_ms.unwrap_or(settings.downtime_max_ms);
@@ -154,9 +155,10 @@ impl ClusterState {
     /// Returns a node's limit on concurrent outgoing or incoming migrations.
     pub fn migrations_max(&self, node: NodeId, out: bool) -> u32 {
         let settings = &self.settings;
-        let set = match out {
-            true => settings.migrations_out_max,
-            false => settings.migrations_in_max,
+        let set = if out {
+            settings.migrations_out_max
+        } else {
+            settings.migrations_in_max
         };
         let facts = self.nodes.get(&node).map(|node| &node.facts);
         match set {

@@ -88,9 +88,10 @@ fn no_such_device(state: &ClusterState, node: NodeId, device: &Volume) -> String
         .iter()
         .map(|of| state.node_label(*of))
         .collect();
-    let of = match of.is_empty() {
-        true => String::new(),
-        false => text!(OfNodes, nodes = of.join(", ")),
+    let of = if of.is_empty() {
+        String::new()
+    } else {
+        text!(OfNodes, nodes = of.join(", "))
     };
     text!(
         DeviceUnreachable,

@@ -22,9 +22,10 @@ impl ClusterState {
         }
         let has_watchdog = |node: &NodeId| self.nodes[node].facts.watchdog;
         let mut reach = self.nodes.keys().filter(|node| volume.reaches(**node));
-        match self.shared_directory(volume).is_some() && reach.all(has_watchdog) {
-            true => FenceClass::Time,
-            false => FenceClass::None,
+        if self.shared_directory(volume).is_some() && reach.all(has_watchdog) {
+            FenceClass::Time
+        } else {
+            FenceClass::None
         }
     }
 

@@ -64,9 +64,10 @@ impl Grant {
         let grants: Vec<&Grant> = grants.into_iter().collect();
         let role = grants.iter().map(|grant| grant.role).max()?;
         let highest = grants.iter().filter(|grant| grant.role == role);
-        let tags = match highest.clone().any(|grant| grant.tags.is_empty()) {
-            true => BTreeSet::new(),
-            false => highest.flat_map(|it| it.tags.iter().cloned()).collect(),
+        let tags = if highest.clone().any(|grant| grant.tags.is_empty()) {
+            BTreeSet::new()
+        } else {
+            highest.flat_map(|it| it.tags.iter().cloned()).collect()
         };
         Some(Grant { role, tags })
     }

@@ -160,9 +160,10 @@ impl Snapshot {
 
     /// The VM's present number for the snapshot's disk with that index.
     pub fn disk_number(&self, index: usize) -> Option<usize> {
-        match self.disk_numbers.is_empty() {
-            true => (index < self.disk_bytes.len()).then_some(index),
-            false => self.disk_numbers.get(index).map(|number| *number as usize),
+        if self.disk_numbers.is_empty() {
+            (index < self.disk_bytes.len()).then_some(index)
+        } else {
+            self.disk_numbers.get(index).map(|number| *number as usize)
         }
     }
 

@@ -49,9 +49,10 @@ pub fn waits(state: &ClusterState, drain: &Drain) -> Vec<Wait> {
     let own_limit = limit_ms(state, drain, |it| it.from == node);
     // Migrations of other nodes can occupy the slots and the capacity that a VM waits for.
     let shared_limit = limit_ms(state, drain, |_| true);
-    let remaining: Vec<&Vm> = match state.remotes.drains.contains_key(&node) {
-        true => state.leaving_with(node).collect(),
-        false => state.owned_by(node).collect(),
+    let remaining: Vec<&Vm> = if state.remotes.drains.contains_key(&node) {
+        state.leaving_with(node).collect()
+    } else {
+        state.owned_by(node).collect()
     };
     let of_vm = |vm: &Vm| {
         let open = state.open_migration(vm.id);
@@ -167,11 +168,12 @@ fn obstacle(state: &ClusterState, drain: &Drain, vm: &Vm) -> Option<String> {
     let refusal = busy.in_words(state);
     let cause = refusal.split(';').next().unwrap_or_default();
     let is_deleting = vm.ownership.activated && vm.snapshots.iter().any(|it| it.deleted);
-    Some(match is_deleting {
-        true => format!(
+    Some(if is_deleting {
+        format!(
             "{cause}; a VM that has run since before an upgrade may finish a deletion only after a restart, or a migration within its cluster"
-        ),
-        false => cause.to_owned(),
+        )
+    } else {
+        cause.to_owned()
     })
 }
 

@@ -123,9 +123,10 @@ pub(crate) fn assign<'s>(
                 .iter()
                 .map(|item| PlacementRequest {
                     items: vec![*item],
-                    disruption: match test_vms.contains(&item.id) {
-                        true => AllowedDisruption::FreeCapacity,
-                        false => disruption,
+                    disruption: if test_vms.contains(&item.id) {
+                        AllowedDisruption::FreeCapacity
+                    } else {
+                        disruption
                     },
                 })
                 .collect();

@@ -50,11 +50,12 @@ impl<'s> Occupancy<'s> {
         for (position, (name, rule)) in state.rules.iter().enumerate() {
             let terms = rule.terms();
             let find = |node: &NodeId| hosts.binary_search_by_key(node, |host| host.node.id).ok();
-            let selected = match terms.labels.is_empty() {
-                true => terms.nodes.iter().filter_map(find).collect(),
-                false => (0..hosts.len())
+            let selected = if terms.labels.is_empty() {
+                terms.nodes.iter().filter_map(find).collect()
+            } else {
+                (0..hosts.len())
                     .filter(|at| selects(state, &terms, hosts[*at].node.id))
-                    .collect(),
+                    .collect()
             };
             occupancy.rules.push(Tracked {
                 name,

@@ -22,9 +22,10 @@ pub struct RuleConflict {
 
 fn together_with(others: &BTreeSet<Name>) -> String {
     let names: Vec<String> = others.iter().map(|name| format!("`{name}`")).collect();
-    match names.is_empty() {
-        true => String::new(),
-        false => format!(" together with {}", names.join(", ")),
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!(" together with {}", names.join(", "))
     }
 }
 
@@ -59,13 +60,16 @@ pub fn check_conflicts(state: &ClusterState, name: &Name, rule: &Rule) -> Result
             vms: members(state, &terms),
         })
         .collect();
-    let report = |mut involved: BTreeSet<&Name>, problem: String| match involved.remove(name) {
-        false => Ok(()),
-        true => Err(RuleConflict {
-            rule: name.clone(),
-            others: involved.into_iter().cloned().collect(),
-            problem,
-        }),
+    let report = |mut involved: BTreeSet<&Name>, problem: String| {
+        if involved.remove(name) {
+            Err(RuleConflict {
+                rule: name.clone(),
+                others: involved.into_iter().cloned().collect(),
+                problem,
+            })
+        } else {
+            Ok(())
+        }
     };
     let names = |vms: &mut dyn Iterator<Item = &VmId>| {
         vms.take(4)

@@ -203,9 +203,10 @@ fn start_order_waits_for_readiness() {
         );
         assert!(!world.state.scheduling.failovers[0].closed);
         let mut observed = world.observed();
-        match answers {
-            true => observed.agents.extend([db]),
-            false => observed.at_ms += 120_000,
+        if answers {
+            observed.agents.extend([db])
+        } else {
+            observed.at_ms += 120_000
         }
         assert_eq!(started(&world.schedule(&observed)), [web]);
         world.settle();

@@ -133,17 +133,19 @@ impl FileAt for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        match disk.is(Mutant::NoDataSync) {
-            true => Ok(()),
-            false => disk.sync(self.file),
+        if disk.is(Mutant::NoDataSync) {
+            Ok(())
+        } else {
+            disk.sync(self.file)
         }
     }
 
     fn sync_all(&self) -> io::Result<()> {
         let mut disk = self.disk.lock();
-        match disk.is(Mutant::NoFileSync) {
-            true => Ok(()),
-            false => disk.sync(self.file),
+        if disk.is(Mutant::NoFileSync) {
+            Ok(())
+        } else {
+            disk.sync(self.file)
         }
     }
 }

@@ -46,10 +46,7 @@ impl LogDisk for Answers {
         self.disk.write(changes)
     }
     fn sync(&mut self) -> io::Result<()> {
-        match self.early {
-            true => Ok(()),
-            false => self.disk.sync(),
-        }
+        if self.early { Ok(()) } else { self.disk.sync() }
     }
     fn settle(&mut self) -> io::Result<bool> {
         self.disk.settle()
@@ -264,9 +261,10 @@ impl World {
                 let end = next(self.oracle.newest.last());
                 let first = from + self.rng.below(end.saturating_sub(from) + 1);
                 self.truncate(node, first)?;
-                match self.stopped() {
-                    true => Ok(()),
-                    false => self.append(node, 1),
+                if self.stopped() {
+                    Ok(())
+                } else {
+                    self.append(node, 1)
                 }
             }
             60..72 => self.commit(node),

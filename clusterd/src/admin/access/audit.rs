@@ -79,9 +79,12 @@ fn list(trust: &Trust, request: &AuditListRequest) -> Result<AuditListReply, Sta
 
 /// Lists all records with their kinds.
 fn records(trust: &Trust) -> impl Iterator<Item = (&'static str, &AuditRecord)> {
-    let changes = trust.audit.iter().map(|it| match it.refused.is_empty() {
-        true => (CHANGE, &**it),
-        false => (REFUSAL, &**it),
+    let changes = trust.audit.iter().map(|it| {
+        if it.refused.is_empty() {
+            (CHANGE, &**it)
+        } else {
+            (REFUSAL, &**it)
+        }
     });
     let accesses = trust.accesses.iter().map(|it| (ACCESS, &**it));
     let refusals = trust.refusals.iter().map(|it| (REFUSAL, &**it));

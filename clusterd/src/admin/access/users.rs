@@ -80,9 +80,10 @@ impl AccountsService {
         self.admin.backend.confirm().await?;
         let known = user_named(&self.admin.state(), &name)?.clone();
         let mut user = known.user;
-        let tags = match request.tags.is_empty() && !request.clear_tags {
-            true => tag_names(&user.grant),
-            false => request.tags,
+        let tags = if request.tags.is_empty() && !request.clear_tags {
+            tag_names(&user.grant)
+        } else {
+            request.tags
         };
         let role = request.role.as_deref();
         user.grant = grant(role.unwrap_or(user.grant.role.as_str()), &tags)?;

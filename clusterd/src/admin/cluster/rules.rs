@@ -31,9 +31,10 @@ impl AdminService {
         }
         let written = request.rule.unwrap_or_default();
         let name = name(&written.name)?;
-        let rule = match request.remove {
-            true => None,
-            false => Some(parse(principal, &*self.cluster_state()?, &written)?),
+        let rule = if request.remove {
+            None
+        } else {
+            Some(parse(principal, &*self.cluster_state()?, &written)?)
         };
         let command = match (name.clone(), rule.clone()) {
             (name, Some(rule)) if request.create_only => {

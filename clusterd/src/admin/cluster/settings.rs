@@ -63,9 +63,10 @@ fn with(settings: &Settings, asked_for: &wire::Settings) -> Result<Settings, Sta
 /// Describes an invalid value without mentioning Rust types.
 fn wrong(setting: &str, value: &Value, error: &serde_json::Error) -> String {
     let why = error.to_string();
-    let right = match why.contains("expected u8") {
-        true => format!("expected 0 to {}", u8::MAX),
-        false => why,
+    let right = if why.contains("expected u8") {
+        format!("expected 0 to {}", u8::MAX)
+    } else {
+        why
     };
     format!("{setting} = {value} is invalid: {right}")
 }

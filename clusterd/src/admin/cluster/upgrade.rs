@@ -64,9 +64,10 @@ impl AdminService {
         // Raise one level at a time, so that every node can read each entry.
         for to in state.level + 1..=common {
             let raise = Command::RaiseLevel { to };
-            match to == common {
-                true => self.propose(&change, raise).await?,
-                false => self.propose_part(&change, &to.to_string(), raise).await?,
+            if to == common {
+                self.propose(&change, raise).await?
+            } else {
+                self.propose_part(&change, &to.to_string(), raise).await?
             };
         }
         self.levels().await

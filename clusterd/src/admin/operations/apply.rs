@@ -288,9 +288,10 @@ impl OperationsService {
         if request.dry_run {
             return self.try_start(task).map(|()| reply);
         }
-        let applied = match state.level >= OPERATIONS {
-            true => self.start(&change, task).await.map(Some),
-            false => self.apply_in_steps(&change, task).await.map(|()| None),
+        let applied = if state.level >= OPERATIONS {
+            self.start(&change, task).await.map(Some)
+        } else {
+            self.apply_in_steps(&change, task).await.map(|()| None)
         };
         // The log reports a lost race as an invalid specification.
         reply.operation = applied.map_err(|refusal| {

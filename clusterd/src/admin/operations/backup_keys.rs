@@ -46,11 +46,12 @@ grpc_service! {
 /// The error does not quote the text, because that may be a key.
 fn parse_id(text: &str) -> Result<String, Status> {
     let id = text.trim().to_ascii_lowercase();
-    match id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => Ok(id),
-        false => Err(invalid(format!(
+    if id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        Ok(id)
+    } else {
+        Err(invalid(format!(
             "the ID of a backup key consists of {ID_DIGITS} hexadecimal digits"
-        ))),
+        )))
     }
 }
 

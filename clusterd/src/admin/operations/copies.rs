@@ -17,9 +17,10 @@ use crate::admin::service::{name, parse_change, vm_named, volume_named};
 use crate::admin::vm::{spec, validation};
 
 pub(super) fn desired(start: bool) -> Desired {
-    match start {
-        true => Desired::Running,
-        false => Desired::Stopped,
+    if start {
+        Desired::Running
+    } else {
+        Desired::Stopped
     }
 }
 

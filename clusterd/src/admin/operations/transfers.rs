@@ -156,9 +156,10 @@ impl OperationsService {
             }
             // The report is only a heartbeat: the node itself counts the upload's progress.
             Some(Reported::DoneBytes(_)) if has_heartbeat => Report::Progress {
-                done_bytes: match has_test_vm {
-                    true => attempt.operation.total_bytes,
-                    false => attempt.operation.done_bytes,
+                done_bytes: if has_test_vm {
+                    attempt.operation.total_bytes
+                } else {
+                    attempt.operation.done_bytes
                 },
                 total_bytes: attempt.operation.total_bytes,
             },

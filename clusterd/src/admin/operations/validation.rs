@@ -43,9 +43,10 @@ impl OperationsService {
             target,
             client_timeout_s: request.client_timeout_s,
         };
-        match request.dry_run {
-            true => self.try_start(task).map(|()| OperationView::default()),
-            false => self.start(&change, task).await,
+        if request.dry_run {
+            self.try_start(task).map(|()| OperationView::default())
+        } else {
+            self.start(&change, task).await
         }
     }
 

@@ -27,9 +27,10 @@ const SECRETS: [&str; 7] = [
 
 /// Returns the digest of an encoded request in a cluster of this format level.
 pub(in crate::admin) fn digest(call: Call, level: u32, request: &[u8]) -> u64 {
-    let of_call = match level >= CALL_IN_DIGEST_LEVEL {
-        true => xxh3_64(call.as_str().as_bytes()),
-        false => 0,
+    let of_call = if level >= CALL_IN_DIGEST_LEVEL {
+        xxh3_64(call.as_str().as_bytes())
+    } else {
+        0
     };
     // Nodes of older releases hash the whole request, but they do not serve `Accounts`.
     let method = schema::method(call)

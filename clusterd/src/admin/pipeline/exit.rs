@@ -92,9 +92,10 @@ impl Exit {
 
     /// Prepares an error for the caller, and audits it if it denies access.
     pub(super) fn error(&self, error: Status) -> Status {
-        match has_code(&error, "E-DENIED") {
-            true => self.refusal(error),
-            false => self.reword(error),
+        if has_code(&error, "E-DENIED") {
+            self.refusal(error)
+        } else {
+            self.reword(error)
         }
     }
 
@@ -141,9 +142,10 @@ impl Exit {
 
     fn reword(&self, error: Status) -> Status {
         let message = shortened(self.redact(error.message()));
-        match message == error.message() {
-            true => error,
-            false => Status::with_metadata(error.code(), message, error.metadata().clone()),
+        if message == error.message() {
+            error
+        } else {
+            Status::with_metadata(error.code(), message, error.metadata().clone())
         }
     }
 

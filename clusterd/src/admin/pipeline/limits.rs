@@ -104,9 +104,12 @@ fn measure(message: &MessageDescriptor, bytes: &[u8]) -> Result<usize, Excess> {
             let count = all.filter(|it| it.descriptor.number() == number).count();
             return Err(Excess::new(name, count, count_max, "elements"));
         }
-        let label = || match field.descriptor.is_list() {
-            true => format!("{name}[{position}]"),
-            false => name.to_owned(),
+        let label = || {
+            if field.descriptor.is_list() {
+                format!("{name}[{position}]")
+            } else {
+                name.to_owned()
+            }
         };
         let (length, length_max) = (field.content.len(), bytes_max(message.name(), name));
         size += match field.descriptor.kind() {

@@ -57,9 +57,10 @@ impl Target<'_> {
             let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
             (1..=LABEL_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
         };
-        match is_plain(kind) && is_plain(name) {
-            true => format!("{kind}/{name}"),
-            false => String::new(),
+        if is_plain(kind) && is_plain(name) {
+            format!("{kind}/{name}")
+        } else {
+            String::new()
         }
     }
 }

@@ -238,10 +238,11 @@ fn restored_files<'s>(state: &'s ClusterState, command: &TrashCommand) -> Vec<&'
 fn check_path(path: &str) -> Result<(), Status> {
     /// The limit of common file systems.
     const NAME_BYTES_MAX: usize = 255;
-    match path.is_empty() || path.len() > NAME_BYTES_MAX || path.contains(char::is_control) {
-        true => Err(invalid(
+    if path.is_empty() || path.len() > NAME_BYTES_MAX || path.contains(char::is_control) {
+        Err(invalid(
             "invalid file name; see: clusterctl volume trash list",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

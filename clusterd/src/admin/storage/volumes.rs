@@ -453,9 +453,10 @@ impl AdminService {
             size_bytes: file.size_bytes,
             token: file.token.0,
         });
-        let foreign = match request.keep && volume.capabilities().has_account {
-            true => self.foreign_disk(&state, volume, &request.path).await,
-            false => None,
+        let foreign = if request.keep && volume.capabilities().has_account {
+            self.foreign_disk(&state, volume, &request.path).await
+        } else {
+            None
         };
         if let Some((disk, _)) = split_map_path(&request.path).filter(|_| !request.keep)
             && state.is_unknown_file(volume.id, disk)

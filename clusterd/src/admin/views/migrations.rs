@@ -121,9 +121,10 @@ fn fill_from_remotes(view: &mut MigrationView, state: &ClusterState, migration: 
     if let Some(import) = state.remotes.imports.get(&migration.id) {
         // The destination's own abort decides nothing.
         view.state = wire::MigrationState::Active.into();
-        view.stage = match migration.is_active() && !import.is_complete {
-            true => "receiving",
-            false => "awaiting the source's decision",
+        view.stage = if migration.is_active() && !import.is_complete {
+            "receiving"
+        } else {
+            "awaiting the source's decision"
         }
         .into();
     } else if let Some(export) = state.remotes.exports.get(&migration.id)

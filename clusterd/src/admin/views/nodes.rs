@@ -75,9 +75,10 @@ pub fn node(
 
 /// Like [`node_state`], and tells an isolated node from a lost one.
 pub(in crate::admin) fn state_in(state: &ClusterState, node: &Node, suspect: bool) -> NodeState {
-    match state.is_isolated(node.id) {
-        true => NodeState::Isolated,
-        false => node_state(node, suspect),
+    if state.is_isolated(node.id) {
+        NodeState::Isolated
+    } else {
+        node_state(node, suspect)
     }
 }
 

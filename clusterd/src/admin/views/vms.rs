@@ -26,9 +26,10 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         None => Default::default(),
         Some(PreparationStatus::Running(node)) => {
             let node = state.node_label(node);
-            let doing = match vm.preparation_fills() {
-                true => "filling",
-                false => "creating or growing",
+            let doing = if vm.preparation_fills() {
+                "filling"
+            } else {
+                "creating or growing"
             };
             (format!("{node} is {doing} the disks"), String::new())
         }

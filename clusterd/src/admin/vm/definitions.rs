@@ -52,9 +52,10 @@ impl AdminService {
         }
         // A client may have copied `defined` from the ETag, which was the same number in earlier releases.
         let is_current = request.if_defined.is_some() || request.defined == super::revision::of(vm);
-        let expects = match request.spec.is_some() && !is_current {
-            true => LogIndex(request.defined),
-            false => vm.defined,
+        let expects = if request.spec.is_some() && !is_current {
+            LogIndex(request.defined)
+        } else {
+            vm.defined
         };
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
         request.spec.iter().try_for_each(spec::check_bounds)?;

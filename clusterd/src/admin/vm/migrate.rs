@@ -61,9 +61,10 @@ impl AdminService {
                 )
             })
             .await?;
-        let monitor = match vm.pc().is_some() || storage.is_some() {
-            true => self.source_monitor(from, vm.id).await,
-            false => SourceMonitor::default(),
+        let monitor = if vm.pc().is_some() || storage.is_some() {
+            self.source_monitor(from, vm.id).await
+        } else {
+            SourceMonitor::default()
         };
         let migration = MigrationRequest {
             vm: &vm,

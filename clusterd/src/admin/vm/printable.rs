@@ -19,11 +19,12 @@ pub(in crate::admin) fn is_reason(text: &str) -> bool {
 
 /// Checks a VM's notes, which may have tabs and line ends.
 pub(super) fn notes(text: String) -> Result<String, Status> {
-    match escape::lines(&text) == text {
-        true => Ok(text),
-        false => Err(invalid(
+    if escape::lines(&text) == text {
+        Ok(text)
+    } else {
+        Err(invalid(
             "notes may contain no control characters other than tabs and line ends",
-        )),
+        ))
     }
 }
 

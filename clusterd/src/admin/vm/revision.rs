@@ -16,8 +16,9 @@ pub(in crate::admin) fn of(vm: &Vm) -> u64 {
 
 /// Refuses a request that is based on another revision.
 pub(in crate::admin) fn check(vm: &Vm, expected: Option<u64>) -> Result<(), Status> {
-    match expected.is_none_or(|it| it == vm.defined.0 || it == of(vm)) {
-        true => Ok(()),
-        false => Err(changed_meanwhile(&vm.name)),
+    if expected.is_none_or(|it| it == vm.defined.0 || it == of(vm)) {
+        Ok(())
+    } else {
+        Err(changed_meanwhile(&vm.name))
     }
 }

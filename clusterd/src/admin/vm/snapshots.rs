@@ -90,9 +90,10 @@ impl AdminService {
                 },
                 SnapshotAction::Take => SnapshotChange::Take {
                     name: name(&request.snapshot)?,
-                    keeps: match request.changes_only {
-                        true => SnapshotKind::Changes,
-                        false => SnapshotKind::Contents,
+                    keeps: if request.changes_only {
+                        SnapshotKind::Changes
+                    } else {
+                        SnapshotKind::Contents
                     },
                 },
                 SnapshotAction::Delete => SnapshotChange::Delete {

@@ -113,9 +113,10 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
 /// Replaces the tabs and line ends of a kernel command line with spaces. YAML's block scalars end in a newline.
 fn on_one_line(cmdline: String) -> String {
     const BREAKS: [char; 3] = ['\t', '\n', '\r'];
-    match cmdline.contains(BREAKS) {
-        true => cmdline.trim_end_matches(BREAKS).replace(BREAKS, " "),
-        false => cmdline,
+    if cmdline.contains(BREAKS) {
+        cmdline.trim_end_matches(BREAKS).replace(BREAKS, " ")
+    } else {
+        cmdline
     }
 }
 

@@ -24,9 +24,10 @@ use crate::admin::service::{AdminService, node_named};
 pub(in crate::admin) fn check_input(written: &wire::VmSpec) -> Result<(), Status> {
     // Clients clone and restore a VM by uploading its disks, and then creating it around them.
     let is_copy = !written.disks.is_empty() && written.disks.iter().all(|disk| disk.existing);
-    match is_copy {
-        true => check_import(written),
-        false => check_new(written, ""),
+    if is_copy {
+        check_import(written)
+    } else {
+        check_new(written, "")
     }
 }
 

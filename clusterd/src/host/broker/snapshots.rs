@@ -149,9 +149,10 @@ impl Broker {
                 client.merge_snapshot(request).await
             });
             calls.push(async move {
-                match is_needed {
-                    true => call.await,
-                    false => Ok(wire::MergeSnapshotReply::default()),
+                if is_needed {
+                    call.await
+                } else {
+                    Ok(wire::MergeSnapshotReply::default())
                 }
             });
         }

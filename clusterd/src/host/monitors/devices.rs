@@ -31,9 +31,10 @@ impl Monitor {
         let devices = self.status.devices.as_ref()?.devices.iter();
         Some(devices.filter_map(|device| {
             let slot = u8::try_from(device.slot).ok()?;
-            match device.is_nic {
-                true => Some((Device::Nic(slot), *device)),
-                false => Some((Device::Disk(slot), *device)),
+            if device.is_nic {
+                Some((Device::Nic(slot), *device))
+            } else {
+                Some((Device::Disk(slot), *device))
             }
         }))
     }

@@ -69,20 +69,22 @@ fn best<'d>(
 
 /// A new QEMU assumes 512-byte blocks until the guest reads the capacity, which it does not repeat after a migration.
 fn check(disk: &ScsiDisk) -> Result<(), SanError> {
-    match disk.has_small_blocks {
-        true => Ok(()),
-        false => Err(SanError::BlockSize(disk.wwid.clone())),
+    if disk.has_small_blocks {
+        Ok(())
+    } else {
+        Err(SanError::BlockSize(disk.wwid.clone()))
     }
 }
 
 fn check_unused(disk: &ScsiDisk) -> Result<(), SanError> {
     let device = disk.map.as_ref().unwrap_or(&disk.device);
-    match disk.is_running && is_claimed(device) {
-        true => Err(SanError::InUse {
+    if disk.is_running && is_claimed(device) {
+        Err(SanError::InUse {
             wwid: disk.wwid.clone(),
             device: device.clone(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -165,9 +165,10 @@ impl Holder<'_> {
     }
 
     fn tick(&mut self, now_ns: u64) -> io::Result<()> {
-        match self.age_ms(now_ns) < grace_ms(self.timeout_ms) {
-            true => self.feed(now_ns),
-            false => Ok(()),
+        if self.age_ms(now_ns) < grace_ms(self.timeout_ms) {
+            self.feed(now_ns)
+        } else {
+            Ok(())
         }
     }
 

@@ -100,9 +100,10 @@ pub fn is_hexadecimal(field: &FieldDescriptor) -> bool {
 }
 
 fn json_name(field: &FieldDescriptor) -> &str {
-    match is_instant(field) {
-        true => field.name().trim_end_matches("_ms"),
-        false => field.name(),
+    if is_instant(field) {
+        field.name().trim_end_matches("_ms")
+    } else {
+        field.name()
     }
 }
 

@@ -34,9 +34,12 @@ pub async fn respond(caller: &Caller, mut replies: Streaming<Bytes>) -> Result<R
 
 /// Formats the header as in RFC 8187.
 fn attachment(name: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     let name: String = name.bytes().map(encode).collect();
     format!("attachment; filename*=UTF-8''{name}")

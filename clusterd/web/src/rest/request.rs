@@ -48,9 +48,10 @@ pub fn parse(
         warning: None,
     };
     if let Some(body) = body {
-        let hidden = match endpoint.body.is_empty() {
-            true => endpoint.hidden(),
-            false => Vec::new(),
+        let hidden = if endpoint.body.is_empty() {
+            endpoint.hidden()
+        } else {
+            Vec::new()
         };
         json::merge(
             descend(&mut parsed.message, &endpoint.body),

@@ -291,9 +291,10 @@ fn power(
 }
 
 fn snapshot(route: Route, action: &'static str) -> Route {
-    let route = match action.starts_with("take") {
-        true => route,
-        false => route.omits("description"),
+    let route = if action.starts_with("take") {
+        route
+    } else {
+        route.omits("description")
     };
     route
         .fixes("action", action)

@@ -104,20 +104,17 @@ pub async fn image(
             begins.size_bytes = size_bytes;
         }
         send(&parts, first).await;
-        match is_stored {
-            true => send_stored(spool, source, kind, &parts).await?,
-            false => {
-                let (mut offset, mut tail) = (0, Vec::new());
-                while let Some(chunk) = source.next().await? {
-                    send_chunk(&parts, offset, &chunk).await;
-                    offset += chunk.len() as u64;
-                    tail.extend_from_slice(
-                        &chunk[chunk.len().saturating_sub(signature::TAIL_BYTES)..],
-                    );
-                    tail.drain(..tail.len().saturating_sub(signature::TAIL_BYTES));
-                }
-                signature::check_upload_end(&tail).map_err(unusable)?;
+        if is_stored {
+            send_stored(spool, source, kind, &parts).await?
+        } else {
+            let (mut offset, mut tail) = (0, Vec::new());
+            while let Some(chunk) = source.next().await? {
+                send_chunk(&parts, offset, &chunk).await;
+                offset += chunk.len() as u64;
+                tail.extend_from_slice(&chunk[chunk.len().saturating_sub(signature::TAIL_BYTES)..]);
+                tail.drain(..tail.len().saturating_sub(signature::TAIL_BYTES));
             }
+            signature::check_upload_end(&tail).map_err(unusable)?;
         }
         send(
             &parts,

@@ -95,9 +95,10 @@ async fn ask(
     proof: SignInRequest,
 ) -> Result<SignInReply, ApiError> {
     // Only a link that this node has issued on its Unix socket sets `local_user`.
-    let origin = match proof.local_user.is_empty() {
-        true => Origin::Client(peer(request)),
-        false => Origin::SignIn(peer(request)),
+    let origin = if proof.local_user.is_empty() {
+        Origin::Client(peer(request))
+    } else {
+        Origin::SignIn(peer(request))
     };
     let path = "/baton.admin.v1.Authentication/SignIn";
     client(shared, origin, None).unary(path, proof).await

@@ -85,9 +85,10 @@ impl Provider {
             created: None,
             warnings: Vec::new(),
         };
-        let result = match planned.is_null() {
-            true => resource.delete(client, &prior).map(|()| Value::Null),
-            false => resource.apply(&mut change),
+        let result = if planned.is_null() {
+            resource.delete(client, &prior).map(|()| Value::Null)
+        } else {
+            resource.apply(&mut change)
         };
         let mut diagnostics: Vec<_> = change.warnings.into_iter().map(warning).collect();
         diagnostics.extend(result.as_ref().err().map(failure));
@@ -135,9 +136,10 @@ fn describe(block: &Block) -> wire::Block {
     let nested = block.nested.iter().map(|it| wire::NestedBlock {
         name: it.name.to_owned(),
         block: Some(describe(&it.block)),
-        nesting: match it.is_repeated {
-            true => wire::NESTING_LIST,
-            false => wire::NESTING_SINGLE,
+        nesting: if it.is_repeated {
+            wire::NESTING_LIST
+        } else {
+            wire::NESTING_SINGLE
         },
     });
     wire::Block {

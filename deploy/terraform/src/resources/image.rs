@@ -103,9 +103,10 @@ fn create(client: &Client, planned: &Value) -> Result<()> {
             .send(Method::PUT, &path, Body::File(file), Condition::Absent)
             .map(drop);
     }
-    let (route, fields) = match planned["url"].is_null() {
-        true => ("from-vm", ["volume", "vm", "snapshot", "disk"]),
-        false => ("download", ["volume", "url", "checksum", "kind"]),
+    let (route, fields) = if planned["url"].is_null() {
+        ("from-vm", ["volume", "vm", "snapshot", "disk"])
+    } else {
+        ("download", ["volume", "url", "checksum", "kind"])
     };
     let fields = fields.into_iter().filter(|name| !planned[name].is_null());
     let body = fields.map(|name| (name, planned[name].clone())).collect();

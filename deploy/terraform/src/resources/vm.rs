@@ -68,9 +68,10 @@ impl Resource for Vm {
             prior["on_destroy"] == "keep",
             prior["on_destroy"] == "purge",
         );
-        match purges && !may_survive_purge(&vm.json) {
-            true => power::power_off(client, &path)?,
-            false => power::stop(client, &path)?,
+        if purges && !may_survive_purge(&vm.json) {
+            power::power_off(client, &path)?
+        } else {
+            power::stop(client, &path)?
         }
         let path = format!("{path}?keep_disks={keeps}&purge={purges}");
         client.delete(&path, Condition::Unchanged(&vm.etag))

@@ -135,9 +135,10 @@ impl LayerReader {
         length: u64,
     ) -> Result<Bytes, BackupError> {
         let data = read(directory, &self.file, offset, length as u32).await?;
-        match data.len() as u64 == length {
-            true => Ok(data),
-            false => Err(BackupError::damaged(&self.file, "it is truncated")),
+        if data.len() as u64 == length {
+            Ok(data)
+        } else {
+            Err(BackupError::damaged(&self.file, "it is truncated"))
         }
     }
 

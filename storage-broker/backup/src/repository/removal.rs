@@ -127,9 +127,10 @@ impl Repository {
         }
         self.remove_deleted(vm).await?;
         let left = self.files().await?;
-        Ok(match left.sizes.contains_key(&deleted_marker(name)) {
-            true => "deleted; its files stay until no other backup needs them",
-            false => "deleted with its files",
+        Ok(if left.sizes.contains_key(&deleted_marker(name)) {
+            "deleted; its files stay until no other backup needs them"
+        } else {
+            "deleted with its files"
         })
     }
 

@@ -90,9 +90,10 @@ impl Source {
     /// Returns the image's blocks that a range of the disk overlaps.
     fn blocks_in(&self, offset: u64, length: u64) -> Range<u64> {
         let end = (offset + length).min(self.image_bytes);
-        match offset < end {
-            true => offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES),
-            false => 0..0,
+        if offset < end {
+            offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)
+        } else {
+            0..0
         }
     }
 

@@ -175,9 +175,10 @@ impl Disk for BrokeredDisk {
     }
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
-        match self.can_discard() {
-            true => self.zero(offset, length).await,
-            false => check_range(offset, length, self.size_bytes()),
+        if self.can_discard() {
+            self.zero(offset, length).await
+        } else {
+            check_range(offset, length, self.size_bytes())
         }
     }
 
@@ -255,9 +256,10 @@ impl Disk for BrokeredDisk {
             while self.writes_unanswered() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let last = match self.link.has_sessions {
-                true => Request::Release,
-                false => Request::Flush,
+            let last = if self.link.has_sessions {
+                Request::Release
+            } else {
+                Request::Flush
             };
             self.link.flush_with(last, Priority::Drain).await
         };

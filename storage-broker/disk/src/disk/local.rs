@@ -381,9 +381,12 @@ impl Disk for LocalDisk {
         let counted = PendingRequest::new(&self.counters, true);
         let began = Instant::now();
         let is_device = self.is_device;
-        let write = move |file: &File| match is_device {
-            true => device::write_all_at(file, &data, offset),
-            false => file.write_all_at(&data, offset),
+        let write = move |file: &File| {
+            if is_device {
+                device::write_all_at(file, &data, offset)
+            } else {
+                file.write_all_at(&data, offset)
+            }
         };
         self.run(counted, write).await?;
         self.latency.record(Instant::now(), began.elapsed());

@@ -420,9 +420,10 @@ mod tests {
     }
 
     async fn problem_of(reply: Vec<u8>) -> String {
-        let timeout = match reply.is_empty() {
-            true => Duration::from_millis(300),
-            false => PATIENCE,
+        let timeout = if reply.is_empty() {
+            Duration::from_millis(300)
+        } else {
+            PATIENCE
         };
         let (url, server) = answer_once(reply).await;
         let error = mount(&url, &Dialer::default(), timeout).await.unwrap_err();

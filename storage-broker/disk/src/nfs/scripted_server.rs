@@ -418,9 +418,10 @@ fn execute(
             world.volatile[start..start + count].copy_from_slice(&arguments.data[..count]);
             let requests_stable = arguments.stable != stable_how::UNSTABLE;
             world.stable_requests += usize::from(requests_stable);
-            let committed = match world.stable || requests_stable {
-                true => world.committed,
-                false => stable_how::UNSTABLE,
+            let committed = if world.stable || requests_stable {
+                world.committed
+            } else {
+                stable_how::UNSTABLE
             };
             if committed != stable_how::UNSTABLE {
                 world.durable[start..start + count].copy_from_slice(&arguments.data[..count]);

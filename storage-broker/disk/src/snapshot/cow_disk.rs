@@ -443,9 +443,10 @@ impl Disk for CowDisk {
             let status = disk.watch().borrow().clone();
             let wants = matches!(status.state, DiskState::NeedsRekey { .. });
             // An earlier attempt may have succeeded for this file and failed for another.
-            match status.token == token && !wants {
-                true => Ok(()),
-                false => disk.rekey(token, timeout).await,
+            if status.token == token && !wants {
+                Ok(())
+            } else {
+                disk.rekey(token, timeout).await
             }
         });
         let rekeyed: Result<Vec<()>, RekeyError> = join_all(rekeyed).await.into_iter().collect();

@@ -58,9 +58,10 @@ impl Merge {
     pub async fn advance(&mut self) -> Result<(), ViewError> {
         let blocks = self.remaining.saturating_sub(self.search_entries)..self.remaining;
         let (_, mut missing) = self.compare(blocks.clone()).await?;
-        self.search_entries = match missing.is_empty() {
-            true => SEARCH_ENTRIES_MAX.min(self.search_entries * 16),
-            false => PAGE_ENTRIES,
+        self.search_entries = if missing.is_empty() {
+            SEARCH_ENTRIES_MAX.min(self.search_entries * 16)
+        } else {
+            PAGE_ENTRIES
         };
         let batch = missing.split_off(missing.len().saturating_sub(self.batch_blocks));
         if let Some((last, _)) = batch.last() {
@@ -79,9 +80,10 @@ impl Merge {
         blocks: Range<u64>,
     ) -> Result<(Vec<(u64, Entry)>, Vec<(u64, Entry)>), ViewError> {
         let source = self.source.present(blocks.clone()).await?;
-        let target = match source.is_empty() {
-            true => Vec::new(),
-            false => self.target.present(blocks).await?,
+        let target = if source.is_empty() {
+            Vec::new()
+        } else {
+            self.target.present(blocks).await?
         };
         let has = |block: &u64| target.binary_search_by_key(block, |(at, _)| *at).is_ok();
         Ok(source.into_iter().partition(|(block, _)| has(block)))

@@ -228,9 +228,12 @@ impl Table {
     fn tracker_page(&self, page: u64, bits: &Page) -> (u64, Vec<Entry>) {
         let first = page * PAGE_ENTRIES;
         let blocks = first..self.disk_blocks.min(first + PAGE_ENTRIES);
-        let entries = blocks.map(|block| match is_set(bits, block) {
-            true => Entry::Changed,
-            false => Entry::Unchanged,
+        let entries = blocks.map(|block| {
+            if is_set(bits, block) {
+                Entry::Changed
+            } else {
+                Entry::Unchanged
+            }
         });
         (first, entries.collect())
     }
@@ -251,9 +254,10 @@ impl Table {
         }
         // Blocks that arrived during the commit may lie in a region that it has marked.
         for (block, entry) in take(&mut self.ready) {
-            match self.admit(block) {
-                true => self.release(block),
-                false => self.ready.push((block, entry)),
+            if self.admit(block) {
+                self.release(block)
+            } else {
+                self.ready.push((block, entry))
             }
         }
         self.ready.extend(commit.copied);

@@ -111,9 +111,10 @@ impl SnapshotWriter {
     /// Returns the blocks of a range. Those that were added by a later resize are not part of the snapshot.
     fn blocks(&self, offset: u64, length: u64) -> Range<u64> {
         let end = offset.saturating_add(length).min(self.disk_bytes);
-        match offset < end {
-            true => offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES),
-            false => 0..0,
+        if offset < end {
+            offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)
+        } else {
+            0..0
         }
     }
 

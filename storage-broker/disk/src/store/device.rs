@@ -72,9 +72,10 @@ impl Volume for DeviceVolume {
         let adopted = Adopted::Device {
             is_unique: facts.is_unique,
         };
-        match facts.is_unique {
-            true => Ok((adopted, facts.id)),
-            false => Ok((adopted, volume_uuid.to_owned())),
+        if facts.is_unique {
+            Ok((adopted, facts.id))
+        } else {
+            Ok((adopted, volume_uuid.to_owned()))
         }
     }
 

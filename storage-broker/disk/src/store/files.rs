@@ -64,9 +64,10 @@ impl PrivatePath {
     /// If `name` is not a plain name.
     pub fn sibling(&self, name: &str) -> std::result::Result<PrivatePath, PrivatePathError> {
         let sibling = PrivatePath::parse(&format!("{}/{name}", self.parents().join("/")))?;
-        match sibling.parents() == self.parents() {
-            true => Ok(sibling),
-            false => Err(PrivatePathError(name.to_owned())),
+        if sibling.parents() == self.parents() {
+            Ok(sibling)
+        } else {
+            Err(PrivatePathError(name.to_owned()))
         }
     }
 

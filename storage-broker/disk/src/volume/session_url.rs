@@ -143,9 +143,10 @@ impl fmt::Display for SessionUrl {
         };
         let (below, options) = match self {
             SessionUrl::Smb(url) => {
-                match url.host.contains(':') {
-                    true => write!(f, "smb://[{}]", url.host)?,
-                    false => write!(f, "smb://{}", url.host)?,
+                if url.host.contains(':') {
+                    write!(f, "smb://[{}]", url.host)?
+                } else {
+                    write!(f, "smb://{}", url.host)?
                 }
                 if url.port != SMB_PORT {
                     write!(f, ":{}", url.port)?;

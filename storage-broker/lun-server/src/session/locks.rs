@@ -174,9 +174,10 @@ impl Session {
         if matches!(state.open, Some((_, turn, old)) if turn == since && old != token) {
             self.gate.settled().await;
         }
-        let stored = match self.runtime.omits(Safeguard::TokensOnLun) {
-            true => Token(u32::MAX),
-            false => token,
+        let stored = if self.runtime.omits(Safeguard::TokensOnLun) {
+            Token(u32::MAX)
+        } else {
+            token
         };
         let (slot, pool) = (slot.clone(), self.pool.clone());
         self.work(move |content| {
@@ -230,8 +231,9 @@ impl Slot {
 fn held_elsewhere(record: &LunRecord, holder: Option<HostKey>, is_fenced: bool) -> Failure {
     let host = holder.and_then(|key| record.hosts.get(&key));
     let is_lost = host.is_some_and(|host| host.standing == Standing::Retired { is_drained: false });
-    Failure::Unavailable(match is_lost && !is_fenced {
-        true => "a lost node may still write the file, and the LUN has no fence; if that host is off, confirm that with clusterctl node confirm-off",
-        false => "another node has not given up the file yet",
+    Failure::Unavailable(if is_lost && !is_fenced {
+        "a lost node may still write the file, and the LUN has no fence; if that host is off, confirm that with clusterctl node confirm-off"
+    } else {
+        "another node has not given up the file yet"
     }.into())
 }

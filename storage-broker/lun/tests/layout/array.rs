@@ -79,9 +79,10 @@ impl Array {
 
 impl State {
     fn replace(&mut self, offset: u64, sector: Sector) -> Sector {
-        let old = match sector == [0; 512] {
-            true => self.sectors.remove(&offset),
-            false => self.sectors.insert(offset, sector),
+        let old = if sector == [0; 512] {
+            self.sectors.remove(&offset)
+        } else {
+            self.sectors.insert(offset, sector)
         };
         old.unwrap_or([0; 512])
     }
@@ -95,9 +96,10 @@ impl State {
                 self.unflushed.entry(offset).or_default().push(old);
             }
         }
-        match fails {
-            true => Err(io::Error::other("injected")),
-            false => Ok(()),
+        if fails {
+            Err(io::Error::other("injected"))
+        } else {
+            Ok(())
         }
     }
 }

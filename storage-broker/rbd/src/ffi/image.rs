@@ -76,9 +76,10 @@ impl Client {
     /// Only a writable image watches its header, and so learns of changes.
     pub(crate) fn open_image(self: &Arc<Self>, id: &str, is_writable: bool) -> Answer<Arc<Image>> {
         let (id, mut handle) = (c_string(id)?, Handle::NULL);
-        let open = match is_writable {
-            true => self.library.rbd_open_by_id,
-            false => self.library.rbd_open_by_id_read_only,
+        let open = if is_writable {
+            self.library.rbd_open_by_id
+        } else {
+            self.library.rbd_open_by_id_read_only
         };
         // SAFETY: the context is open, the ID is NUL-terminated, `handle` is writable, and the snapshot is optional.
         check(unsafe { open(self.pool(), id.as_ptr(), &mut handle, null()) })?;

@@ -255,9 +255,10 @@ impl Fixture for Luns {
     }
 
     fn set_stalled(&self, is_stalled: bool) {
-        match is_stalled {
-            true => self.inject("cut n1", |array| array.cut("n1")),
-            false => self.inject("restore n1", |array| array.release("n1")),
+        if is_stalled {
+            self.inject("cut n1", |array| array.cut("n1"))
+        } else {
+            self.inject("restore n1", |array| array.release("n1"))
         }
     }
 

@@ -227,9 +227,10 @@ impl Handover {
                 }
             }),
             Message::Unknown => steps.add("the move is unknown", prepared.is_some(), |next| {
-                match next.destination.restored && self.keeps(Rule::RestoredDestinationKeeps) {
-                    true => next.destination.import = Import::Held,
-                    false => next.discard_import(),
+                if next.destination.restored && self.keeps(Rule::RestoredDestinationKeeps) {
+                    next.destination.import = Import::Held
+                } else {
+                    next.discard_import()
                 }
             }),
             Message::Acknowledged => self.forget(steps),

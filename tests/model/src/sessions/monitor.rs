@@ -13,9 +13,10 @@ impl Sessions {
     /// Returns the next write of a replay.
     pub(super) fn next_replay(&self, monitor: &Monitor) -> Option<Value> {
         let mut values = (1..8).filter(|value| monitor.replay & (1 << value) != 0);
-        match self.keeps(Rule::ReplayInOrder) {
-            true => values.next(),
-            false => values.next_back(),
+        if self.keeps(Rule::ReplayInOrder) {
+            values.next()
+        } else {
+            values.next_back()
         }
     }
 
@@ -46,9 +47,10 @@ impl Sessions {
                 monitor.journal |= 1 << value;
             }
             Channel::Flush if is_current || !self.keeps(Rule::RepeatFlushAfterRekey) => {
-                monitor.journal &= match self.keeps(Rule::MarkAtSend) {
-                    true => u8::MAX << (value + 1),
-                    false => 0,
+                monitor.journal &= if self.keeps(Rule::MarkAtSend) {
+                    u8::MAX << (value + 1)
+                } else {
+                    0
                 };
                 state.history.flushed = state.history.flushed.max(value);
                 if monitor.phase == Phase::Draining {

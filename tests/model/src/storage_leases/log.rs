@@ -156,9 +156,10 @@ impl StorageLeases {
         log.is_enabled = false;
         log.change_owner(None);
         if recovery == Recovery::Restore {
-            log.disks = match self.keeps(Rule::BackupSharesDisk) {
-                true => Disks::ONE,
-                false => Disks::OTHER,
+            log.disks = if self.keeps(Rule::BackupSharesDisk) {
+                Disks::ONE
+            } else {
+                Disks::OTHER
             };
         }
     }

@@ -20,9 +20,10 @@ pub(super) const NODE_LEASE: Ticks = 6;
 impl StorageLeases {
     /// The wait after a claim.
     pub(super) fn wait(&self) -> Ticks {
-        match self.keeps(Rule::ClockMargin) {
-            true => NOMINAL_LEASE + DRIFT,
-            false => NOMINAL_LEASE,
+        if self.keeps(Rule::ClockMargin) {
+            NOMINAL_LEASE + DRIFT
+        } else {
+            NOMINAL_LEASE
         }
     }
 

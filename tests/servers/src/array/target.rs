@@ -181,9 +181,10 @@ impl Target {
             .wait_timeout_while(state, command.timeout, |it| is_hung(it) && !it.is_stopped)
             .expect("the array's state");
         state.hosts[host].writes.queued -= u64::from(command.is_write());
-        match is_hung(&state) {
-            true => Err(TIMED_OUT),
-            false => Ok(state),
+        if is_hung(&state) {
+            Err(TIMED_OUT)
+        } else {
+            Ok(state)
         }
     }
 

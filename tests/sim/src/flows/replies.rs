@@ -180,9 +180,10 @@ impl World {
             }
         }
         for (id, confirms) in ready {
-            match confirms {
-                true => self.confirmed_flow(node, id),
-                false => self.advance_flow(node, id, Answer::Done),
+            if confirms {
+                self.confirmed_flow(node, id)
+            } else {
+                self.advance_flow(node, id, Answer::Done)
             }
         }
     }

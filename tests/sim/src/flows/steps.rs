@@ -76,9 +76,10 @@ impl World {
                     blocks: Box::new(blocks.copied().unwrap_or_default()),
                 };
                 let disk = from.disk + 1;
-                let answer = match disk < machine.disks.len() {
-                    true => Answer::RevertFrom(DiskPosition { disk, offset: 0 }),
-                    false => Answer::Done,
+                let answer = if disk < machine.disks.len() {
+                    Answer::RevertFrom(DiskPosition { disk, offset: 0 })
+                } else {
+                    Answer::Done
                 };
                 self.write_by_broker(node, flow, call, deadline_ns, answer);
             }

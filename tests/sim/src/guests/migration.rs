@@ -80,9 +80,10 @@ impl World {
             let runs = monitor.in_guest;
             let stops = whole && runs && monitor.step(phase::Event::StopForCutover);
             if let Some(part) = monitor.part.as_mut().filter(|_| !stops) {
-                part.failed = Some(match runs {
-                    true => "the destination does not answer".into(),
-                    false => "the guest does not run".into(),
+                part.failed = Some(if runs {
+                    "the destination does not answer".into()
+                } else {
+                    "the guest does not run".into()
                 });
             }
         }
@@ -266,9 +267,10 @@ impl World {
         }
         let heard_before = part.memory == Arrival::Follows;
         part.served = (part.served.0 + 1, now);
-        part.memory = match part.served.0 > SERVES_MIN + migration.0 % 7 * SERVES_MIN {
-            true => Arrival::Whole,
-            false => Arrival::Follows,
+        part.memory = if part.served.0 > SERVES_MIN + migration.0 % 7 * SERVES_MIN {
+            Arrival::Whole
+        } else {
+            Arrival::Follows
         };
         let whole = part.memory == Arrival::Whole;
         self.counts.post_copies += u64::from(whole);

@@ -71,9 +71,10 @@ impl World {
     /// Checks the registration of the path on which a write or a flush has arrived.
     pub(super) fn admit(&self, host: usize, path: usize) -> Result<()> {
         let array = self.array.borrow();
-        match array.is_reserved && array.paths[host][path].key.is_none() {
-            true => Err(Error::from_raw_os_error(libc::EBADE)),
-            false => Ok(()),
+        if array.is_reserved && array.paths[host][path].key.is_none() {
+            Err(Error::from_raw_os_error(libc::EBADE))
+        } else {
+            Ok(())
         }
     }
 
@@ -140,9 +141,10 @@ impl World {
             });
             if fails {
                 // A full array has certainly not accepted the write, so the server does not wait for it.
-                return Err(match self.is(Mutant::NoSettleAfterError) {
-                    true => ErrorKind::StorageFull.into(),
-                    false => ErrorKind::TimedOut.into(),
+                return Err(if self.is(Mutant::NoSettleAfterError) {
+                    ErrorKind::StorageFull.into()
+                } else {
+                    ErrorKind::TimedOut.into()
                 });
             } else if !loses_path {
                 self.sleep(ms + 1).await;

@@ -51,9 +51,10 @@ impl World {
 impl Attach for SimulatedDevice {
     fn attach(&self) -> Result<Arc<dyn Array>, ServerError> {
         let world = world();
-        match world.hosts[self.host].has_commands() && !world.is(Mutant::NoExclusiveOpen) {
-            true => Err(ServerError::InUse("/dev/sdb".into())),
-            false => Ok(Arc::new(*self)),
+        if world.hosts[self.host].has_commands() && !world.is(Mutant::NoExclusiveOpen) {
+            Err(ServerError::InUse("/dev/sdb".into()))
+        } else {
+            Ok(Arc::new(*self))
         }
     }
 }
@@ -93,9 +94,10 @@ impl Device for SimulatedDevice {
 
 impl Array for SimulatedDevice {
     fn registrations(&self) -> io::Result<Option<Registrations>> {
-        match world().is_fenced {
-            true => wait(world().read_keys(self.host)).map(Some),
-            false => Ok(None),
+        if world().is_fenced {
+            wait(world().read_keys(self.host)).map(Some)
+        } else {
+            Ok(None)
         }
     }
 
@@ -113,9 +115,10 @@ impl Array for SimulatedDevice {
 
     fn paths(&self) -> BTreeSet<String> {
         let world = world();
-        let paths = match world.is(Mutant::NoSettleAfterPathFailure) {
-            true => (0..PATHS).collect(),
-            false => world.paths(self.host),
+        let paths = if world.is(Mutant::NoSettleAfterPathFailure) {
+            (0..PATHS).collect()
+        } else {
+            world.paths(self.host)
         };
         let names = paths.iter().map(usize::to_string).collect();
         world.hosts[self.host].process().watched.replace(paths);

@@ -37,9 +37,10 @@ pub(super) struct Weather {
 impl Weather {
     /// Deletions and growth are rare, so their writes are hit more often.
     pub(super) fn failovers(&self, change: &Change) -> u64 {
-        match change.is_deletion() || change.segment().is_none() {
-            true => 10 * self.failovers,
-            false => self.failovers,
+        if change.is_deletion() || change.segment().is_none() {
+            10 * self.failovers
+        } else {
+            self.failovers
         }
     }
 }

@@ -265,9 +265,10 @@ impl World {
             LunStep::Evicted { host }
                 if before.may_be_writing(host) && !after.may_be_writing(host) =>
             {
-                match self.is_fenced {
-                    true => Goal::FencedEviction,
-                    false => Goal::UnfencedEviction,
+                if self.is_fenced {
+                    Goal::FencedEviction
+                } else {
+                    Goal::UnfencedEviction
                 }
             }
             LunStep::Reclaimed { .. } if after.free != before.free => Goal::Reclamation,

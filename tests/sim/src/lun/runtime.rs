@@ -157,9 +157,10 @@ impl World {
             {
                 mutex.unlocked.notify();
             }
-            match coroutine.is_done() {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if coroutine.is_done() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         self.on_behalf(origin, run).await;

@@ -267,9 +267,12 @@ async fn measure_io(
     SEQUENTIAL.disk_seconds(&*disk).await?;
     let mut worst = f64::INFINITY;
     for (name, load) in LOADS {
-        let seconds = async |is_raw| match is_raw {
-            true => load.raw_seconds(device),
-            false => load.disk_seconds(&*disk).await,
+        let seconds = async |is_raw| {
+            if is_raw {
+                load.raw_seconds(device)
+            } else {
+                load.disk_seconds(&*disk).await
+            }
         };
         worst = worst.min(compare(result, name, rounds, seconds).await?);
     }

@@ -223,9 +223,10 @@ impl World {
         let original = fs::read(&file)?;
         let mut damaged = original.clone();
         let (at, truncates) = (self.random.random_range(0..original.len()), self.one_in(2));
-        match truncates {
-            true => damaged.truncate(at),
-            false => damaged[at] ^= 1,
+        if truncates {
+            damaged.truncate(at)
+        } else {
+            damaged[at] ^= 1
         }
         let damage = if truncates {
             "truncate"

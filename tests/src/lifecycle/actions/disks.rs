@@ -162,9 +162,10 @@ impl World {
 
     /// Makes the changes that wait for a start reach the disks.
     pub fn apply_pending(&mut self, vm: &str) -> anyhow::Result<()> {
-        match self.vm(vm).pending.is_empty() {
-            true => Ok(()),
-            false => self.compare(vm),
+        if self.vm(vm).pending.is_empty() {
+            Ok(())
+        } else {
+            self.compare(vm)
         }
     }
 
@@ -299,9 +300,10 @@ impl World {
         let name = self.any_vm()?;
         self.cluster
             .client
-            .run(&match self.model.vms[&name].devices.has_cdrom {
-                true => format!("vm set {name} --eject"),
-                false => format!("vm set {name} --cdrom {CD_IMAGE}"),
+            .run(&if self.model.vms[&name].devices.has_cdrom {
+                format!("vm set {name} --eject")
+            } else {
+                format!("vm set {name} --cdrom {CD_IMAGE}")
             })?;
         self.vm(&name).devices.has_cdrom ^= true;
         Ok(())

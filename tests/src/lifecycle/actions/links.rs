@@ -25,9 +25,10 @@ impl World {
         if self.images_behind(name)?.is_empty() {
             return Ok(());
         }
-        let export = match self.vm(name).running {
-            true => None,
-            false => Some(self.open_and_compare(name)?),
+        let export = if self.vm(name).running {
+            None
+        } else {
+            Some(self.open_and_compare(name)?)
         };
         self.cluster.client.eventually(|| {
             // A fill may end on its own at any moment, and the command is then refused.

@@ -164,9 +164,10 @@ impl World {
 
     /// Loses the peer for good during a move to or from it, follows the manual, and starts a new peer.
     pub fn lose_peer(&mut self) -> anyhow::Result<()> {
-        let (id, name, vm) = match self.one_in(3) {
-            true => self.interrupt_arrival()?,
-            false => self.interrupt_departure()?,
+        let (id, name, vm) = if self.one_in(3) {
+            self.interrupt_arrival()?
+        } else {
+            self.interrupt_departure()?
         };
         self.at_other(World::take_inventory)?;
         self.cluster.client.note(format!("kill {PEER}"));

@@ -90,9 +90,10 @@ impl World {
 
     /// A comparison stops the VM, and later steps should also meet the sessions that survived.
     fn sometimes_compare(&mut self, vm: &str) -> anyhow::Result<()> {
-        match self.one_in(2) {
-            true => self.compare(vm),
-            false => Ok(()),
+        if self.one_in(2) {
+            self.compare(vm)
+        } else {
+            Ok(())
         }
     }
 }

@@ -112,9 +112,10 @@ impl World {
             let vm = self.vm(name);
             // Disks keep their sizes, and later disks keep their data.
             for (number, disk) in vm.contents.disks.iter().enumerate() {
-                match number < contents.disks.len() {
-                    true => contents.disk_mut(number).resize(disk.len(), 0),
-                    false => contents.disks.push(disk.clone()),
+                if number < contents.disks.len() {
+                    contents.disk_mut(number).resize(disk.len(), 0)
+                } else {
+                    contents.disks.push(disk.clone())
                 }
             }
             vm.contents = contents;

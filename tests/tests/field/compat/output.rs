@@ -51,9 +51,10 @@ fn merge(shape: &mut Value, value: &Value) {
                 *shape = json!({});
             }
             for (key, field) in fields {
-                match key == FREE_FORM && field.is_object() {
-                    true => shape[key] = json!({}),
-                    false => merge(&mut shape[key], field),
+                if key == FREE_FORM && field.is_object() {
+                    shape[key] = json!({})
+                } else {
+                    merge(&mut shape[key], field)
                 }
             }
         }

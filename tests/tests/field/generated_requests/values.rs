@@ -119,9 +119,10 @@ impl<'o> Values<'o> {
 
     /// The number of elements of a list. A long list repeats one element.
     pub fn length(&mut self) -> usize {
-        match self.is_odd() {
-            true => self.pick(&[9, 40, 5_000]),
-            false => self.pick(&[1, 2]),
+        if self.is_odd() {
+            self.pick(&[9, 40, 5_000])
+        } else {
+            self.pick(&[1, 2])
         }
     }
 
@@ -156,16 +157,18 @@ impl<'o> Values<'o> {
         if field == "request_id" {
             return self.new_name();
         }
-        match self.is_odd() {
-            true => self.odd_text(),
-            false => self.plausible_text(field),
+        if self.is_odd() {
+            self.odd_text()
+        } else {
+            self.plausible_text(field)
         }
     }
 
     fn odd_text(&mut self) -> String {
-        match self.chance(0.3) {
-            true => "x ".repeat(self.pick(&[150, 2_000, 35_000])),
-            false => self.pick(&ODD_TEXTS).to_owned(),
+        if self.chance(0.3) {
+            "x ".repeat(self.pick(&[150, 2_000, 35_000]))
+        } else {
+            self.pick(&ODD_TEXTS).to_owned()
         }
     }
 

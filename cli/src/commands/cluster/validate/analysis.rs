@@ -109,13 +109,16 @@ pub(super) fn evaluate(before: Option<(&Visit, u64)>, visit: &Visit) -> Vec<Find
         )];
     }
     let mut findings = vec![memory(now), disk(now), timers(visit), clock(before, visit)];
-    findings.extend(earlier.map(|it| match it.cpu_hash == now.cpu_hash {
-        true => Finding::ok("guest cpu", "its model and features are unchanged"),
-        false => Finding::failed(
-            "guest cpu",
-            "the guest's CPU model or features changed",
-            "install the same QEMU, kernel and microcode on both hosts",
-        ),
+    findings.extend(earlier.map(|it| {
+        if it.cpu_hash == now.cpu_hash {
+            Finding::ok("guest cpu", "its model and features are unchanged")
+        } else {
+            Finding::failed(
+                "guest cpu",
+                "the guest's CPU model or features changed",
+                "install the same QEMU, kernel and microcode on both hosts",
+            )
+        }
     }));
     findings
 }

@@ -115,15 +115,16 @@ pub(super) async fn remove(
     operation: &OperationView,
     has_failed: bool,
 ) -> Result<(), CliError> {
-    let report = match has_failed {
-        false => Report::Finished(BackupFinished {
-            summary: "no check of the test VM failed".into(),
-            replaces: String::new(),
-        }),
-        true => Report::Failed(OperationFailed {
+    let report = if has_failed {
+        Report::Failed(OperationFailed {
             code: "E-FAILED".into(),
             message: "a check of the test VM failed".into(),
-        }),
+        })
+    } else {
+        Report::Finished(BackupFinished {
+            summary: "no check of the test VM failed".into(),
+            replaces: String::new(),
+        })
     };
     operations::report(connection, operation, report).await?;
     loop {

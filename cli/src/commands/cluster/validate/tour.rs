@@ -437,21 +437,23 @@ fn measure(view: &MigrationView, target_ms: u64, result: &mut MigrationResult) -
         output::micros(view.blackout_us)
     );
     vec![
-        match round.bytes >= SIGNIFICANT_BYTES && rate < RATE_BYTES_S_MIN {
-            false => Finding::ok("link", speed),
-            true => Finding::warning(
+        if round.bytes >= SIGNIFICANT_BYTES && rate < RATE_BYTES_S_MIN {
+            Finding::warning(
                 "link",
                 speed,
                 "check the NICs' link speed, and the settings migration_networks and migration_bandwidth_mib_s",
-            ),
+            )
+        } else {
+            Finding::ok("link", speed)
         },
-        match view.blackout_us > target_ms * 1_000 {
-            false => Finding::ok("downtime", downtime),
-            true => Finding::warning(
+        if view.blackout_us > target_ms * 1_000 {
+            Finding::warning(
                 "downtime",
                 downtime,
                 &format!("find the slow step: clusterctl migration show {}", view.id),
-            ),
+            )
+        } else {
+            Finding::ok("downtime", downtime)
         },
     ]
 }

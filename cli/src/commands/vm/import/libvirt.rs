@@ -110,9 +110,10 @@ fn processors(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
     }
     if let Some(shares) = domain.lenient::<u32>("cputune/shares") {
         // The default is 1024 with cgroup v1 and 100 with v2, and the domain does not say which its host has.
-        vm.set_cpu_weight(match shares.is_multiple_of(256) {
-            true => shares / 256 * 25,
-            false => shares,
+        vm.set_cpu_weight(if shares.is_multiple_of(256) {
+            shares / 256 * 25
+        } else {
+            shares
         });
     }
     if let Some(cpu) = domain.find("cpu") {

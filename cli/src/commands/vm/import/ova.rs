@@ -43,9 +43,10 @@ impl Package {
                 .display()
                 .to_string()
         };
-        let manifest = match files.has(&beside("mf")) {
-            true => Manifest::parse(&decode(&read(&beside("mf"))?)?)?,
-            false => Manifest::default(),
+        let manifest = if files.has(&beside("mf")) {
+            Manifest::parse(&decode(&read(&beside("mf"))?)?)?
+        } else {
+            Manifest::default()
         };
         let descriptor = read(&name)?;
         manifest

@@ -160,9 +160,10 @@ fn read_keys(lines: &[(usize, &str)]) -> Result<Setting, ImportError> {
         }
         config.children.push(setting);
     }
-    match config.children.is_empty() {
-        true => Err(ImportError::Missing("settings")),
-        false => Ok(config),
+    if config.children.is_empty() {
+        Err(ImportError::Missing("settings"))
+    } else {
+        Ok(config)
     }
 }
 

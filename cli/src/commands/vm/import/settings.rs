@@ -188,9 +188,10 @@ impl Setting {
     /// Ignores the unread settings at any depth that satisfy a condition.
     pub fn ignore_where(&self, condition: &impl Fn(&Setting) -> bool) {
         for child in &self.children {
-            match child.state.get() == ReadState::Unread && condition(child) {
-                true => child.ignore_all(),
-                false => child.ignore_where(condition),
+            if child.state.get() == ReadState::Unread && condition(child) {
+                child.ignore_all()
+            } else {
+                child.ignore_where(condition)
             }
         }
     }
@@ -258,9 +259,10 @@ impl Setting {
 
     fn shown_value(&self) -> &str {
         let name = self.name.to_ascii_lowercase();
-        match SECRETS.iter().any(|word| name.contains(word)) {
-            true => "(hidden)",
-            false => &self.value,
+        if SECRETS.iter().any(|word| name.contains(word)) {
+            "(hidden)"
+        } else {
+            &self.value
         }
     }
 

@@ -36,9 +36,10 @@ impl SourceVm {
 
     /// Sets the topology of a source that states only the size of a socket.
     pub(super) fn set_cores_per_socket(&mut self, cores: u32) {
-        match cores != 0 && self.vcpus.is_multiple_of(cores) {
-            true => self.set_topology(self.vcpus / cores, cores, 1),
-            false => self.dropped.push(format!("{cores} cores per socket")),
+        if cores != 0 && self.vcpus.is_multiple_of(cores) {
+            self.set_topology(self.vcpus / cores, cores, 1)
+        } else {
+            self.dropped.push(format!("{cores} cores per socket"))
         }
     }
 
@@ -129,9 +130,10 @@ impl SourceVm {
             && let Some(Value::Object(interfaces)) = config.get_mut("ethernets")
         {
             interfaces.retain(|_, interface| interface["match"]["macaddress"] != mac.as_str());
-            cloud_init.network_config = match interfaces.is_empty() {
-                true => String::new(),
-                false => config.to_string(),
+            cloud_init.network_config = if interfaces.is_empty() {
+                String::new()
+            } else {
+                config.to_string()
             };
         }
     }

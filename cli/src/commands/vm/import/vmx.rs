@@ -124,9 +124,10 @@ fn identity(vm: &mut SourceVm, config: &Setting) {
     let has_smbios_2_7 = config
         .flag("acpi/smbiosVersion2.7")
         .unwrap_or(vm.uefi || version >= Some(12));
-    let seen = match vm.os.is_windows() || has_smbios_2_7 {
-        true => uuid::Uuid::from_bytes_le(raw.into_bytes()),
-        false => raw,
+    let seen = if vm.os.is_windows() || has_smbios_2_7 {
+        uuid::Uuid::from_bytes_le(raw.into_bytes())
+    } else {
+        raw
     };
     vm.set_uuid(Some(&seen.to_string()));
     vm.set_serial(Some(
@@ -200,12 +201,13 @@ fn interface(vm: &mut SourceVm, device: &Setting) -> Result<(), ImportError> {
         .filter_map(|key| device.text(key))
         .collect();
     let (chosen, generated) = (device.text("address"), device.text("generatedAddress"));
-    let mac = match device
+    let mac = if device
         .text("addressType")
         .is_some_and(|it| it.eq_ignore_ascii_case("static"))
     {
-        true => chosen.or(generated),
-        false => generated.or(chosen),
+        chosen.or(generated)
+    } else {
+        generated.or(chosen)
     };
     let nic = Nic {
         bridge: (*names.first().unwrap_or(&"bridged")).to_owned(),

@@ -27,9 +27,10 @@ impl Owned<'_> {
         let found = monitor.attends.devices?;
         let matches = found.open == self.vm.devices().collect();
         if let Some((device, _)) = self.vm.hotplug.attaching {
-            return Some(match matches && !found.unplugged.contains(device) {
-                true => self.record_step(HotplugStep::Attached),
-                false => self.set_devices(monitor),
+            return Some(if matches && !found.unplugged.contains(device) {
+                self.record_step(HotplugStep::Attached)
+            } else {
+                self.set_devices(monitor)
             });
         }
         if !matches {

@@ -44,9 +44,12 @@ impl Description {
     }
 
     fn flatten(&mut self, path: &str, value: &Value) {
-        let below = |name: &str| match path.is_empty() {
-            true => name.to_owned(),
-            false => format!("{path}.{name}"),
+        let below = |name: &str| {
+            if path.is_empty() {
+                name.to_owned()
+            } else {
+                format!("{path}.{name}")
+            }
         };
         match value {
             Value::Object(fields) => {
@@ -116,9 +119,10 @@ fn change(path: &str, old: Option<&Field>, new: Option<&Field>) -> Option<FieldC
     }
     // Two long values are cut around their first difference.
     let common = old.bytes().zip(new.bytes()).take_while(|(a, b)| a == b);
-    let start = match old.len().max(new.len()) > TEXT_BYTES_MAX {
-        true => common.count().saturating_sub(CONTEXT_BYTES),
-        false => 0,
+    let start = if old.len().max(new.len()) > TEXT_BYTES_MAX {
+        common.count().saturating_sub(CONTEXT_BYTES)
+    } else {
+        0
     };
     Some(FieldChange {
         field: excerpt(path, 0),

@@ -109,13 +109,14 @@ fn node_cannot_claim_a_users_stop() {
     for is_operation in [false, true] {
         let mut world = World::with_qemus(&[Some(qemu(10))]);
         let vm = world.running_with("a", pc(|_| {}), VOTER);
-        world.done(match is_operation {
-            false => desire(vm, Desired::Stopped, None),
-            true => operation(Task::Shutdown {
+        world.done(if is_operation {
+            operation(Task::Shutdown {
                 vm,
                 timeout_s: 60,
                 force: false,
-            }),
+            })
+        } else {
+            desire(vm, Desired::Stopped, None)
         });
         world.done(step(VOTER, HostStep::Stop { vm }));
         assert!(!can_start(&mut world, VOTER, vm), "{is_operation}");

@@ -22,9 +22,10 @@ impl Image {
 impl ClusterState {
     /// Returns the change that deletes an image at the cluster's format level.
     pub fn image_deletion(&self) -> ImageChange {
-        match self.level >= BACKED_DISKS {
-            true => ImageChange::Retire,
-            false => ImageChange::Delete,
+        if self.level >= BACKED_DISKS {
+            ImageChange::Retire
+        } else {
+            ImageChange::Delete
         }
     }
 

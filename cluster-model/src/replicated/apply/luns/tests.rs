@@ -260,14 +260,15 @@ fn a_lost_node_stays_while_it_may_write_an_unfenced_lun() {
         let mut san = San::new(fence);
         san.lose(3);
         let remove = Command::RemoveNode { node: NodeId(3) };
-        match may_go {
-            true => drop(san.world.done(remove)),
-            false => assert!(
+        if may_go {
+            drop(san.world.done(remove))
+        } else {
+            assert!(
                 san.world
                     .refused(remove)
                     .to_string()
                     .contains("confirm-off")
-            ),
+            )
         }
     }
 }

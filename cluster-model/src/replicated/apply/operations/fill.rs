@@ -42,9 +42,10 @@ impl ClusterState {
         };
         let backings = known.disks.iter().filter_map(|it| it.backing.as_deref());
         let mut images = backings.filter_map(|it| self.images.get_key_value(&it.image));
-        match images.any(|(name, image)| image.is_retired(name)) {
-            true => refuse(text!(FillImageDeleted, name = known.name)),
-            false => Ok(()),
+        if images.any(|(name, image)| image.is_retired(name)) {
+            refuse(text!(FillImageDeleted, name = known.name))
+        } else {
+            Ok(())
         }
     }
 

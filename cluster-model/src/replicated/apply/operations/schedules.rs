@@ -95,9 +95,10 @@ impl ClusterState {
         if spec.verify_every_s != 0 && !INTERVAL_S.contains(&spec.verify_every_s) {
             return refuse(text!(InvalidVerificationInterval));
         }
-        match spec.retention == Retention::default() {
-            true => refuse(text!(ScheduleKeepsNothing)),
-            false => Ok(()),
+        if spec.retention == Retention::default() {
+            refuse(text!(ScheduleKeepsNothing))
+        } else {
+            Ok(())
         }
     }
 

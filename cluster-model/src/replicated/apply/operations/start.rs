@@ -353,9 +353,10 @@ impl ClusterState {
 
     fn check_one_node_reaches(&self, volumes: &[&Volume]) -> Result<(), Rejection> {
         let reaches_all = |node| volumes.iter().all(|volume| volume.reaches(node));
-        match self.nodes.keys().copied().any(reaches_all) {
-            true => Ok(()),
-            false => refuse(text!(NoNodeReachesCopy)),
+        if self.nodes.keys().copied().any(reaches_all) {
+            Ok(())
+        } else {
+            refuse(text!(NoNodeReachesCopy))
         }
     }
 
@@ -403,9 +404,10 @@ impl ClusterState {
         }
         let is_there =
             |disk: &crate::Disk| disk.volume == to && (!disk.made || disk.backing.is_none());
-        match vm.disks.iter().all(is_there) {
-            true => refuse(text!(NoDiskToMove, name, destination = destination.name)),
-            false => Ok(()),
+        if vm.disks.iter().all(is_there) {
+            refuse(text!(NoDiskToMove, name, destination = destination.name))
+        } else {
+            Ok(())
         }
     }
 

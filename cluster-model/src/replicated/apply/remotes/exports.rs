@@ -357,9 +357,10 @@ impl ClusterState {
             && vm
                 .files()
                 .all(|file| !stays(file.volume) || self.is_shared(file.volume));
-        match is_valid {
-            true => Ok(()),
-            false => refuse(text!(InvalidAnswer)),
+        if is_valid {
+            Ok(())
+        } else {
+            refuse(text!(InvalidAnswer))
         }
     }
 

@@ -197,9 +197,10 @@ impl ClusterState {
             migration.state = MigrationState::CutOver { at, expects, token };
             migration.ended_at_ms = entry.at_ms;
         }
-        let (severity, restart) = match was_running && !resumes {
-            true => (Severity::Warn, text!(RestartsWithoutMemory)),
-            false => (Severity::Info, ""),
+        let (severity, restart) = if was_running && !resumes {
+            (Severity::Warn, text!(RestartsWithoutMemory))
+        } else {
+            (Severity::Info, "")
         };
         let detail = text!(ImportCommitted, name, from, expects, to, token, restart);
         self.note_move(entry, id, severity, "migration.cut-over", detail);

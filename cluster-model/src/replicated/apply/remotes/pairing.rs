@@ -44,9 +44,10 @@ fn check_identity(identity: &ClusterIdentity) -> Result<(), Rejection> {
             .all(|root| root.len() <= ROOT_BYTES_MAX)
         && (1..=NODES_MAX).contains(&identity.nodes.len())
         && identity.nodes.iter().all(|node| is_plain(&node.address));
-    match is_valid {
-        true => Ok(()),
-        false => refuse(text!(InvalidIdentity)),
+    if is_valid {
+        Ok(())
+    } else {
+        refuse(text!(InvalidIdentity))
     }
 }
 
@@ -101,9 +102,10 @@ impl ClusterState {
                 super::super::specs::check_bridge("network", name)?;
             }
         }
-        match (directories.iter()).all(|path| path.starts_with('/') && is_plain(path)) {
-            true => Ok(()),
-            false => refuse(text!(InvalidDirectory)),
+        if (directories.iter()).all(|path| path.starts_with('/') && is_plain(path)) {
+            Ok(())
+        } else {
+            refuse(text!(InvalidDirectory))
         }
     }
 

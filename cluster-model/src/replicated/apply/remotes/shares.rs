@@ -52,9 +52,10 @@ impl ClusterState {
         } else {
             return refuse(text!(NotShared, name, peer));
         };
-        match borrowers.is_empty() {
-            true => self.remotes.shares.remove(&id),
-            false => self.remotes.shares.insert(id, Share::Lent(borrowers)),
+        if borrowers.is_empty() {
+            self.remotes.shares.remove(&id)
+        } else {
+            self.remotes.shares.insert(id, Share::Lent(borrowers))
         };
         let objects = vec![Object::Volume(id)];
         self.note(
@@ -90,17 +91,19 @@ impl ClusterState {
 
     /// Refuses images and backups on a borrowed volume, because their file names are not unique among clusters.
     pub(in super::super) fn check_not_borrowed(&self, volume: VolumeId) -> Result<(), Rejection> {
-        match self.is_borrowed(volume) {
-            true => refuse(text!(VolumeBorrowed, volume = self.volume_label(volume))),
-            false => Ok(()),
+        if self.is_borrowed(volume) {
+            refuse(text!(VolumeBorrowed, volume = self.volume_label(volume)))
+        } else {
+            Ok(())
         }
     }
 
     /// Refuses to forget that a volume is lent, because the borrowers' files would then look like orphans.
     pub(in super::super) fn check_not_lent(&self, volume: VolumeId) -> Result<(), Rejection> {
-        match self.is_shared(volume) && !self.is_borrowed(volume) {
-            true => refuse(text!(VolumeLent, volume = self.volume_label(volume))),
-            false => Ok(()),
+        if self.is_shared(volume) && !self.is_borrowed(volume) {
+            refuse(text!(VolumeLent, volume = self.volume_label(volume)))
+        } else {
+            Ok(())
         }
     }
 }

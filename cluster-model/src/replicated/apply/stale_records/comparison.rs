@@ -72,9 +72,10 @@ impl ClusterState {
                 && (wanted.get(at)).is_some_and(|it| it.volume != volume && !is_defined(it))
         };
         let added = defined.iter().enumerate().filter(|&(at, disk)| {
-            let has_file = match is_on(disk, volume) {
-                true => listing.files.contains_key(&disk.path),
-                false => disk.made,
+            let has_file = if is_on(disk, volume) {
+                listing.files.contains_key(&disk.path)
+            } else {
+                disk.made
             };
             has_file && !is_copy(at) && !vm.reserved_disks().any(|known| is_same(disk, known))
         });

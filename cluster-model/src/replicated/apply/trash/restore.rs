@@ -67,10 +67,11 @@ impl ClusterState {
             let record = self.leftovers.get_mut(&key).and_then(|it| it.trash.take());
             records.push((key, record));
         }
-        let created = match self.vms.contains_key(&deleted) {
-            true => (self.replace_disks(entry, (deleted, None), (&spec, &disks)))
-                .map(|()| Outcome::Vm(deleted)),
-            false => self.create_vm(entry, name, (&spec, &disks), Desired::Stopped),
+        let created = if self.vms.contains_key(&deleted) {
+            (self.replace_disks(entry, (deleted, None), (&spec, &disks)))
+                .map(|()| Outcome::Vm(deleted))
+        } else {
+            self.create_vm(entry, name, (&spec, &disks), Desired::Stopped)
         };
         if let Ok(Outcome::Vm(vm)) = &created {
             // A purge finds the originals of moved and replaced disks by the VM's ID, which is new.

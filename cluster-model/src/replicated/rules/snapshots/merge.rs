@@ -102,9 +102,10 @@ impl Vm {
             let stage = &known.merge;
             matches!(stage, Some(MergeStage::Sealed | MergeStage::Copying { .. }))
         };
-        let backlog_max = match self.exported {
-            true => EXPORT_BACKLOG_MAX,
-            false => BACKLOG_MAX,
+        let backlog_max = if self.exported {
+            EXPORT_BACKLOG_MAX
+        } else {
+            BACKLOG_MAX
         };
         self.snapshots.iter().filter(is_queued).count() >= backlog_max
     }

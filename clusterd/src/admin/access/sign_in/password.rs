@@ -47,9 +47,10 @@ pub(in crate::admin::access) fn check(user: &str, password: &str) -> Result<(), 
             "a password has {min} to {max} characters, and no control characters"
         )));
     }
-    match password.eq_ignore_ascii_case(user) {
-        true => Err(invalid("the password must differ from the user's name")),
-        false => Ok(()),
+    if password.eq_ignore_ascii_case(user) {
+        Err(invalid("the password must differ from the user's name"))
+    } else {
+        Ok(())
     }
 }
 

@@ -86,18 +86,20 @@ impl AdminService {
             return Err(invalid(cluster_model::worded(&problem)));
         }
         let moved = Volume {
-            url: match request.mount_in_clear || is_block {
-                true => probe.url,
-                false => security.url,
+            url: if request.mount_in_clear || is_block {
+                probe.url
+            } else {
+                security.url
             },
             tls_ca: security.authority,
             redirected: Default::default(),
             ..known.clone()
         };
-        let (fence, settle_ms, mut report) = match is_block {
+        let (fence, settle_ms, mut report) = if is_block {
             // A LUN's files are known only after the scan that follows.
-            true => luns::certify_moved(&broker, &state, (known, &moved)).await?,
-            false => certify_copy(&broker, &state, &moved).await?,
+            luns::certify_moved(&broker, &state, (known, &moved)).await?
+        } else {
+            certify_copy(&broker, &state, &moved).await?
         };
         let command = Command::RelocateVolume {
             volume: moved.id,

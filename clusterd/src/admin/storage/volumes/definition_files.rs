@@ -386,9 +386,10 @@ pub async fn update(
         .filter(|name| !wanted.contains_key(*name))
         .cloned()
         .collect();
-    let disks = match !others.is_empty() || state.is_shared(volume.id) {
-        true => file_sizes(broker, state, volume).await?,
-        false => FileSizes::new(),
+    let disks = if !others.is_empty() || state.is_shared(volume.id) {
+        file_sizes(broker, state, volume).await?
+    } else {
+        FileSizes::new()
     };
     let after_departure = |it: &Stored| it.after_departure(state, volume);
     let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);

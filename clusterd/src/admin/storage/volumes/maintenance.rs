@@ -61,13 +61,10 @@ pub async fn measure(node: NodeHandle) {
         for (volume, result) in results.await {
             let Err(error) = result else { continue };
             failing.insert(volume.id);
-            match logged.contains(&volume.id) {
-                false => {
-                    tracing::warn!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
-                }
-                true => {
-                    tracing::debug!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
-                }
+            if logged.contains(&volume.id) {
+                tracing::debug!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
+            } else {
+                tracing::warn!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
             }
         }
     }

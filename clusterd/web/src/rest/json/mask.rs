@@ -47,9 +47,10 @@ impl Mask {
 
     /// The selection within a member, or `None` if the member is not selected.
     pub(super) fn of(&self, name: &str) -> Option<&Mask> {
-        match self.0.is_empty() {
-            true => Some(self),
-            false => self.0.get(name),
+        if self.0.is_empty() {
+            Some(self)
+        } else {
+            self.0.get(name)
         }
     }
 }

@@ -26,9 +26,10 @@ pub fn merge(
             .find(|member| member.name == *key)
             .ok_or_else(|| {
                 let known: Vec<&str> = members().map(|member| member.name.as_str()).collect();
-                let known = match known.is_empty() {
-                    true => "no fields".to_owned(),
-                    false => format!("one of {}", known.join(", ")),
+                let known = if known.is_empty() {
+                    "no fields".to_owned()
+                } else {
+                    format!("one of {}", known.join(", "))
                 };
                 expected(at, &format!("{known}, but found {}", quoted(key)))
             })?;

@@ -98,9 +98,10 @@ impl OidcClient {
     ) -> Result<(Url, Attempt), OidcError> {
         let (_, metadata) = self.discover(provider).await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let scopes = match provider.scopes.is_empty() {
-            true => default_scopes(),
-            false => provider.scopes.clone(),
+        let scopes = if provider.scopes.is_empty() {
+            default_scopes()
+        } else {
+            provider.scopes.clone()
         };
         let scopes = scopes.into_iter().filter(|scope| scope != "openid");
         let (url, state, nonce) = client(provider, metadata, "", redirect_uri)?
@@ -194,9 +195,10 @@ fn client(
 ) -> Result<Client, OidcError> {
     let methods = metadata.token_endpoint_auth_methods_supported();
     let auth_type =
-        match methods.is_none_or(|it| it.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
-            true => AuthType::BasicAuth,
-            false => AuthType::RequestBody,
+        if methods.is_none_or(|it| it.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
+            AuthType::BasicAuth
+        } else {
+            AuthType::RequestBody
         };
     let id = ClientId::new(provider.client_id.clone());
     let secret = (!secret.is_empty()).then(|| ClientSecret::new(secret.to_owned()));

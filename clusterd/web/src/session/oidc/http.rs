@@ -76,8 +76,9 @@ fn refusal(status: StatusCode, body: &Map<String, Value>) -> OidcError {
     if status == StatusCode::UNAUTHORIZED || error == "invalid_client" {
         return OidcError::Unusable(format!("{cause}; check the client's ID and secret"));
     }
-    match status.is_client_error() {
-        true => OidcError::Refused(cause),
-        false => OidcError::Unusable(cause),
+    if status.is_client_error() {
+        OidcError::Refused(cause)
+    } else {
+        OidcError::Unusable(cause)
     }
 }

@@ -82,9 +82,10 @@ fn announce_replacement(prior: &Value, plan: &mut Plan) -> bool {
         // The image of a restored or older disk is not known, and naming it must not destroy the disk.
         if !before["image"].is_null() && before["image"] != disk["image"] {
             // Terraform ignores a path whose value stays the same, as it may when blocks move.
-            plan.replaced_by.push(match prior["disk"][at] == *before {
-                true => format!("disk.{at}.image"),
-                false => "disk".to_owned(),
+            plan.replaced_by.push(if prior["disk"][at] == *before {
+                format!("disk.{at}.image")
+            } else {
+                "disk".to_owned()
             });
         }
     }

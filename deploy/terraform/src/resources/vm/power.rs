@@ -15,15 +15,14 @@ const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(60);
 /// Brings a VM to its planned power state, and returns it.
 pub fn converge(change: &mut Change<'_>, path: &str) -> Result<Value> {
     let (client, planned) = (change.client, change.planned);
-    let mut vm = match planned["running"] == true {
-        true => start(client, path)?,
-        false => {
-            client
+    let mut vm = if planned["running"] == true {
+        start(client, path)?
+    } else {
+        client
                 .wait(path, |vm| {
                     Ok((vm["preparing"] != "").then(|| progress(vm, "its disks")))
                 })?
                 .json
-        }
     };
     if planned["running"] == true && planned["allow_restart"] == true && !vm["next"].is_null() {
         stop(client, path)?;

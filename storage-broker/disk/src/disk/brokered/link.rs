@@ -105,13 +105,14 @@ pub(super) async fn find(
         spec.token,
         spec.volume.kind().has_lun_server(),
     );
-    let request = match is_lun {
-        true => Request::Lookup { name },
-        false => Request::Open {
+    let request = if is_lun {
+        Request::Lookup { name }
+    } else {
+        Request::Open {
             name,
             token,
             is_guest,
-        },
+        }
     };
     let (Answer::Files(mut files), _) = connection.call(request, Bytes::new()).await? else {
         return Err(Failure::NotFound);

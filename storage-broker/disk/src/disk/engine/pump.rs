@@ -77,9 +77,10 @@ impl Engine {
         // The server may have restarted with a smaller limit. The rest follows as after a short write.
         let data = data.slice(..data.len().min(self.limits.write_bytes_max as usize));
         let sent = Instant::now();
-        let stable = match self.writes.requests_stable(sequence) {
-            true => Stable::FILE_SYNC,
-            false => Stable::UNSTABLE,
+        let stable = if self.writes.requests_stable(sequence) {
+            Stable::FILE_SYNC
+        } else {
+            Stable::UNSTABLE
         };
         let call = client.start_write(slot, self.credential(), &self.file, offset, &data, stable);
         self.writes.mark_sent(sequence);

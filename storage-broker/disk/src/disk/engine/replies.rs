@@ -144,9 +144,10 @@ impl Engine {
         }
         if let Some(request) = slot.take_if(|request| request.pieces_left == 0) {
             // The server may have answered a stable WRITE as unstable.
-            match self.writes.are_committed(request.durable) {
-                true => drop(request.reply.send(Ok(()))),
-                false => self.queue_flush(request.reply),
+            if self.writes.are_committed(request.durable) {
+                drop(request.reply.send(Ok(())))
+            } else {
+                self.queue_flush(request.reply)
             }
         }
     }

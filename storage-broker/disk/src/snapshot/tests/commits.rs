@@ -196,9 +196,10 @@ async fn a_commit_continues_without_its_request() {
 async fn guest(disk: &WatchedDisk, blocks: &[u64], mut random: StdRng) {
     loop {
         let block = blocks[random.random_range(0..blocks.len())];
-        let turns = match random.random_ratio(1, 4) {
-            true => random.random_range(0..20),
-            false => u32::MAX,
+        let turns = if random.random_ratio(1, 4) {
+            random.random_range(0..20)
+        } else {
+            u32::MAX
         };
         tokio::select! {
             biased;

@@ -151,9 +151,10 @@ impl Disk for Handle {
                 arrived: storage.step,
                 stable: u64::MAX,
             });
-            match storage.is_erratic && storage.random.random_ratio(1, 100) {
-                true => Err(DiskError::GivenBack),
-                false => Ok(()),
+            if storage.is_erratic && storage.random.random_ratio(1, 100) {
+                Err(DiskError::GivenBack)
+            } else {
+                Ok(())
             }
         })
         .await?

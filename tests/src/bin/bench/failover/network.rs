@@ -53,9 +53,10 @@ async fn cut_once(lab: &NetworkLab, loses_quorum: bool) -> anyhow::Result<(f64, 
     let links = nodes.iter().flat_map(|node| &node.links);
     let active: Vec<_> = links.filter(|link| link.active).collect();
     let is_active = |network: &Network| active.iter().any(|it| it.network == network.name());
-    let networks = match loses_quorum {
-        true => Network::ALL.to_vec(),
-        false => Network::ALL.into_iter().filter(is_active).take(1).collect(),
+    let networks = if loses_quorum {
+        Network::ALL.to_vec()
+    } else {
+        Network::ALL.into_iter().filter(is_active).take(1).collect()
     };
     let before = lab.baseline().await?;
     let cut = Traffic::between(&networks, &NODES, &NODES).cut()?;

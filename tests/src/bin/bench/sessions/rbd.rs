@@ -57,9 +57,10 @@ pub async fn measure(
         };
         loads.push((name, Pairs::measure(name, rounds, run).await?));
     }
-    let (name, peer) = match is_native {
-        true => ("rbd_over_native_qemu_rbd", "QEMU's rbd"),
-        false => ("rbd_over_qemu_rbd", "QEMU's rbd behind NBD"),
+    let (name, peer) = if is_native {
+        ("rbd_over_native_qemu_rbd", "QEMU's rbd")
+    } else {
+        ("rbd_over_qemu_rbd", "QEMU's rbd behind NBD")
     };
     add_loads(result, name, &loads, ("IOPS", peer));
     Ok(())

@@ -132,11 +132,12 @@ impl Files {
 }
 
 fn open_regular(path: &Path) -> io::Result<File> {
-    match path.symlink_metadata()?.is_file() {
-        true => File::open(path),
-        false => Err(io::Error::other(
+    if path.symlink_metadata()?.is_file() {
+        File::open(path)
+    } else {
+        Err(io::Error::other(
             "not a regular file; links are not followed",
-        )),
+        ))
     }
 }
 

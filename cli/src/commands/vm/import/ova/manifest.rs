@@ -53,11 +53,12 @@ impl Manifest {
         while let length @ 1.. = content.read(&mut piece)? {
             sum.update(&piece[..length]);
         }
-        match hex::encode(sum.finish()) == *expected {
-            true => Ok(()),
-            false => Err(io::Error::other(
+        if hex::encode(sum.finish()) == *expected {
+            Ok(())
+        } else {
+            Err(io::Error::other(
                 "the checksum does not match the manifest: the file was damaged or changed; copy it again",
-            )),
+            ))
         }
     }
 }

@@ -166,9 +166,10 @@ impl Descriptor<'_> {
     fn disk(&self, entry: &Setting) -> Result<Disk, ImportError> {
         // A file without an entry in the DiskSection states no capacity.
         let is_file = entry.is("File");
-        let (id_key, file_key, size_bytes) = match is_file {
-            true => ("@id", "@id", 0),
-            false => ("@diskId", "@fileRef", self.capacity(entry)?),
+        let (id_key, file_key, size_bytes) = if is_file {
+            ("@id", "@id", 0)
+        } else {
+            ("@diskId", "@fileRef", self.capacity(entry)?)
         };
         // oVirt states the VMDK format for raw volumes.
         let vmdk = entry

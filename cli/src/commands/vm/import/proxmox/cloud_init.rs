@@ -26,9 +26,10 @@ pub(super) fn read(vm: &mut SourceVm, config: &Setting, interfaces: &[u32]) {
     vm.cloud_init = Some(CloudInit {
         // JSON is valid YAML.
         user_data: format!("#cloud-config\n{}\n", user_data(config)),
-        network_config: match ethernets.is_empty() {
-            true => String::new(),
-            false => json!({ "version": 2, "ethernets": ethernets }).to_string(),
+        network_config: if ethernets.is_empty() {
+            String::new()
+        } else {
+            json!({ "version": 2, "ethernets": ethernets }).to_string()
         },
         ..CloudInit::default()
     });

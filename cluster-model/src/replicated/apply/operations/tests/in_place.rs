@@ -136,9 +136,10 @@ fn only_the_additional_memory_counts_against_a_quota() {
         };
         scene.world.state.quotas.insert(name("team"), quota);
         let start = start_command(restore(&scene), None, false);
-        match fits {
-            true => drop(scene.world.done(start)),
-            false => drop(scene.world.refused(start)),
+        if fits {
+            drop(scene.world.done(start))
+        } else {
+            drop(scene.world.refused(start))
         }
     }
 }

@@ -75,9 +75,10 @@ impl Importer<'_> {
         if forbidden.is_some() || !self.allowance.networks.contains(&to) {
             let to = forbidden.map_or(to, |vlan| printable(&vlan));
             let allowed: Vec<&str> = self.allowance.networks.iter().map(String::as_str).collect();
-            return refuse(match allowed.is_empty() {
-                true => text!(NoNetworkAllowed, to),
-                false => text!(NetworkNotAllowed, to, allowed = allowed.join(", "), from),
+            return refuse(if allowed.is_empty() {
+                text!(NoNetworkAllowed, to)
+            } else {
+                text!(NetworkNotAllowed, to, allowed = allowed.join(", "), from)
             });
         }
         Ok(text!(NetworkMapped, from, to))
@@ -96,9 +97,10 @@ impl Importer<'_> {
             let rest = path.strip_prefix(directory.trim_end_matches('/'));
             rest.is_some_and(|rest| rest.starts_with('/') && rest.split('/').all(|it| it != ".."))
         };
-        match self.allowance.directories.iter().any(is_below) {
-            true => Ok(()),
-            false => refuse(text!(HostFileNotAllowed, path = printable(path))),
+        if self.allowance.directories.iter().any(is_below) {
+            Ok(())
+        } else {
+            refuse(text!(HostFileNotAllowed, path = printable(path)))
         }
     }
 }
