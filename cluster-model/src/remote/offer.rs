@@ -61,6 +61,8 @@ impl ClusterState {
             transport: options.in_force(vm, self).transport,
             node: Node {
                 id: NodeId::REMOTE,
+                // It does not concern the destination, which may be at an older level.
+                cordoned: false,
                 ..node
             },
             is_live: vm.ownership.owner.is_some(),

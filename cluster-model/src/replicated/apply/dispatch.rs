@@ -145,7 +145,7 @@ impl ClusterState {
                 self.set_network(entry, name, network.as_ref())
             }
             Command::DeleteVm { vm, keep_disks } => {
-                if keep_disks {
+                if *keep_disks {
                     self.delete_vm(entry, *vm, Disposal::Keep)
                 } else {
                     self.delete_vm(entry, *vm, Disposal::Trash)

@@ -119,7 +119,7 @@ levels! {
     struct GeneralRule = SCHEDULER { effect, soft, vms, tags, nodes, labels }
     struct Node = REMOTES {
         id, name, address, incarnation, role, liveness, up_since, duty, facts, uid, absence, losses,
-        key,
+        key, cordoned = CORDONS,
     }
     enum RuleEffect {
         Affinity = SCHEDULER,
