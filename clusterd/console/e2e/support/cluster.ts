@@ -18,7 +18,7 @@ export interface Vm {
   node: string;
   vcpus: number;
   memory_mib: number;
-  spec: { tags: string[]; disks: { size_bytes: number }[] } & Record<string, unknown>;
+  spec: { tags: string[]; disks: { path: string; size_bytes: number }[] } & Record<string, unknown>;
   snapshots: { name: string }[];
 }
 

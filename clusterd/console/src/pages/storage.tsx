@@ -1,4 +1,4 @@
-// The volumes, one of them, or the storage leases.
+// The volumes, one of them, the storage leases or the trash.
 import { Database, Plus } from "lucide-preact";
 import { useQuery } from "../api/query";
 import { list } from "../lib/format";
@@ -13,6 +13,7 @@ import { type Volume, VolumeActions } from "./storage/actions";
 import { AddVolumeDialog } from "./storage/add";
 import { Fencing, VolumePage } from "./storage/detail";
 import { Leases } from "./storage/leases";
+import { Trash } from "./storage/trash";
 import { Usage } from "./storage/usage";
 
 const COLUMNS: Column<Volume>[] = [
@@ -33,7 +34,8 @@ const COLUMNS: Column<Volume>[] = [
 
 export default function Storage({ path: [view, name, tab] }: PageProps) {
   if (view === "volumes" && name) return <VolumePage key={name} name={name} tab={tab} />;
-  const [volumes, leases] = [href("storage"), href("storage", "leases")];
+  const [volumes, leases, trash] = [href("storage"), href("storage", "leases"), href("storage", "trash")];
+  const current = [leases, trash].find((target) => target === href("storage", view ?? "")) ?? volumes;
   const add = (
     <Button variant="primary" icon={Plus} operation="VolumeAdd" onClick={() => openDialog(<AddVolumeDialog />)}>
       Add volume
@@ -45,10 +47,13 @@ export default function Storage({ path: [view, name, tab] }: PageProps) {
         tabs={[
           ["Volumes", volumes],
           ["Leases", leases],
+          ["Trash", trash],
         ]}
-        current={view === "leases" ? leases : volumes}
+        current={current}
       />
-      {view === "leases" ? <Leases /> : <Volumes />}
+      {current === volumes && <Volumes />}
+      {current === leases && <Leases />}
+      {current === trash && <Trash />}
     </Page>
   );
 }

@@ -23,7 +23,7 @@ function group(files: Schema<"TrashedFile">[]): Replacement[] {
   return [...groups.values()].reverse();
 }
 
-const bringBack = ({ vm, deletion, deleted_at }: Replacement) =>
+export const bringBack = ({ vm, deletion, deleted_at }: Schema<"TrashedFile">) =>
   confirm({
     title: `Bring back the previous disks of ${vm}`,
     text: `${vm} gets the disks and hardware that it had until ${dateTime(deleted_at)}. Its current disks go to the trash, and its snapshots are deleted.`,

@@ -14,6 +14,7 @@ import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { type Volume, VolumeActions } from "./actions";
 import { VolumeLoad } from "./load";
+import { TrashRetention } from "./trash-retention";
 import { Usage } from "./usage";
 
 /** Listing files reads the storage server's directory, so it is done less often than other reloads. */
@@ -107,9 +108,13 @@ const FILE_STATES: Partial<Record<File["state"], string>> = {
 function leave(volume: string, path: string, keep: boolean) {
   confirm({
     title: `${keep ? "Retain" : "Delete"} ${path}`,
-    text: keep
-      ? "The file is kept. Add disk and Create VM can then attach it."
-      : "A disk goes to the trash, if the cluster has one. Otherwise the file is deleted permanently.",
+    text: keep ? (
+      "The file is kept. Add disk and Create VM can then attach it."
+    ) : (
+      <>
+        <TrashRetention /> Other kinds of file cannot be restored.
+      </>
+    ),
     action: keep ? "Retain file" : "Delete file",
     danger: !keep,
     operation: "VolumeFileLeave",
@@ -150,7 +155,8 @@ function Files({ volume }: { volume: string }) {
       kind: "actions",
       cell: ({ path, state }) => (
         <>
-          {(state === "unknown" || state === "trashed") && (
+          {state === "trashed" && <a href={href("storage", "trash")}>Open the trash</a>}
+          {state === "unknown" && (
             <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, true)}>
               Retain
             </Button>

@@ -8,6 +8,7 @@ import { href, navigate, route } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
+import { TrashRetention } from "../storage/trash-retention";
 import { CloudInitFields, cloudInitFlags, cloudInitOf, NO_CLOUD_INIT } from "./cloud-init-fields";
 import { NameField, useVolumes, VolumeField } from "./fields";
 import { followOperation } from "./follow";
@@ -105,7 +106,7 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
       <p>
         This deletes <strong>{vm.name}</strong>
         {disks.length > 0 && !keep && `, its ${count(disks.length, "disk")} (${size})`} and its snapshots. Its backups
-        are kept. If the cluster has a trash, deleted disks stay there for a while.
+        are kept. {disks.length > 0 && !keep && <TrashRetention />}
       </p>
       <CheckField label="Keep the disk files" hint="Another VM can use them later." value={keep} onChange={setKeep} />
     </FormDialog>
