@@ -1,5 +1,5 @@
 // The list of nodes, or one of them.
-import { Plus } from "lucide-preact";
+import { Plus, Stethoscope } from "lucide-preact";
 import { isNodeLoadKnown, knownNode } from "../api/known";
 import { useQuery } from "../api/query";
 import { mebibytes, NONE, pairs } from "../lib/format";
@@ -14,6 +14,7 @@ import { type Node, NodeActions } from "./nodes/actions";
 import { NodePage } from "./nodes/detail";
 import { AddNodeDialog, JoinTokens } from "./nodes/join";
 import { LinkSummary, linksUp } from "./nodes/links";
+import { ValidateDialog } from "./nodes/validate";
 
 const COLUMNS: Column<Node>[] = [
   { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="node" name={name} /> },
@@ -61,13 +62,18 @@ export default function Nodes({ path: [name, tab] }: PageProps) {
 
 function NodeList() {
   const query = useQuery("NodeList", {});
-  const add = (
-    <Button variant="primary" icon={Plus} operation="NodeAdd" onClick={() => openDialog(<AddNodeDialog />)}>
-      Add node
-    </Button>
+  const actions = (
+    <>
+      <Button icon={Stethoscope} operation="VolumeCheck" onClick={() => openDialog(<ValidateDialog />)}>
+        Validate cluster
+      </Button>
+      <Button variant="primary" icon={Plus} operation="NodeAdd" onClick={() => openDialog(<AddNodeDialog />)}>
+        Add node
+      </Button>
+    </>
   );
   return (
-    <Page title="Nodes" description="The hosts of this cluster." actions={add}>
+    <Page title="Nodes" description="The hosts of this cluster." actions={actions}>
       <Card flush>
         <Loaded query={query}>
           {({ nodes }) => (

@@ -1,18 +1,19 @@
 // The actions on a node, and their dialogs. drain-plan.tsx has the dialog of a drain.
-import { LogOut, PowerOff, Tag, Trash2, Undo2 } from "lucide-preact";
+import { LogOut, PowerOff, Tag, TextCursorInput, Trash2, Undo2 } from "lucide-preact";
 import { call } from "../../api/client";
 import { isSilent } from "../../api/known";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { count, pairs } from "../../lib/format";
 import { parsePairs } from "../../lib/parse";
-import { href, navigate } from "../../lib/router";
+import { href, navigate, route } from "../../lib/router";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
 import { CheckField, PairsField, useForm } from "../../ui/form";
 import { Menu, MenuItem } from "../../ui/menu";
 import { Notice } from "../../ui/states";
 import { toast } from "../../ui/toast";
+import { NameField } from "../vm/fields";
 import { DrainDialog } from "./drain-plan";
 
 export type Node = Schema<"NodeView">;
@@ -65,6 +66,13 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         )}
         <MenuItem icon={Tag} operation="NodeLabel" onClick={() => openDialog(<LabelsDialog node={node} />)}>
           Edit labels
+        </MenuItem>
+        <MenuItem
+          icon={TextCursorInput}
+          operation="NodeRename"
+          onClick={() => openDialog(<RenameDialog name={name} />)}
+        >
+          Rename
         </MenuItem>
         <MenuItem
           icon={PowerOff}
@@ -129,6 +137,36 @@ function LabelsDialog({ node: { name, labels } }: { node: Node }) {
         placeholder="fault-domain=rack-1, gpu=yes"
         hint="Placement rules can select labels. The label fault-domain names the node's rack or room."
         {...field("labels")}
+      />
+    </FormDialog>
+  );
+}
+
+function RenameDialog({ name }: { name: string }) {
+  const { values, field } = useForm({ new_name: name, free_old_names: false });
+  const { new_name, free_old_names } = values;
+  const submit = async () => {
+    await call("NodeRename", { path: { node: name }, body: values });
+    if (route.peek().segments[1] === name) navigate(href("nodes", new_name), { replace: true });
+  };
+  return (
+    <FormDialog
+      title={`Rename ${name}`}
+      action="Rename"
+      operation="NodeRename"
+      disabled={new_name === name && !free_old_names && "Enter another name"}
+      command={clusterctl("node rename", [name, new_name || "NAME"], { "free-old-names": free_old_names })}
+      onSubmit={submit}
+    >
+      <NameField
+        label="New name"
+        hint="Its VMs keep running, and rules, volumes and networks follow it."
+        {...field("new_name")}
+      />
+      <CheckField
+        label="Let other nodes take its former names"
+        hint="First update the fence tables in every node's clusterd.toml, which select hosts by name."
+        {...field("free_old_names")}
       />
     </FormDialog>
   );

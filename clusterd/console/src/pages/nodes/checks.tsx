@@ -14,10 +14,11 @@ import { type Column, Table } from "../../ui/table";
 
 const URGENCY = ["failed", "warning", "unknown", "ok"];
 
-const CHECK_COLUMNS: Column<Schema<"Finding">>[] = [
-  { title: "Check", value: ({ name }) => name },
+export const CHECK_COLUMNS: Column<Schema<"Finding">>[] = [
+  { title: "Check", width: "22%", value: ({ name }) => name },
   {
     title: "Result",
+    width: "120px",
     value: ({ state }) => URGENCY.indexOf(state),
     cell: ({ state }) => <StateBadge state={state === "ok" ? "passed" : state} tone={toneOf(state)} />,
   },
@@ -51,21 +52,24 @@ const SANDBOX_COLUMNS: Column<Schema<"MonitorCheck">>[] = [
   },
 ];
 
-export function Checks({ node }: { node: string }) {
+/** The checks probe the storage and other nodes, so only the button `runAgain` repeats them. */
+export function useHostChecks(node: string) {
   const [run, setRun] = useState(0);
   const query = useLoad(`${node} ${run}`, (signal) => call("NodeCheck", { path: { node }, signal }), ONCE);
+  const runAgain = (
+    <Button small icon={RefreshCw} onClick={() => setRun(run + 1)}>
+      Run again
+    </Button>
+  );
+  return { query, runAgain };
+}
+
+export function Checks({ node }: { node: string }) {
+  const { query, runAgain } = useHostChecks(node);
   const monitors = query.data?.monitors ?? [];
   return (
     <>
-      <Card
-        flush
-        title="Host checks"
-        actions={
-          <Button small icon={RefreshCw} onClick={() => setRun(run + 1)}>
-            Run again
-          </Button>
-        }
-      >
+      <Card flush title="Host checks" actions={runAgain}>
         <Loaded query={query}>
           {({ checks }) => (
             <Table

@@ -13,6 +13,7 @@ import { type Column, Table } from "../../ui/table";
 import { EventFeed } from "../events/feed";
 import { type Node, NodeActions } from "./actions";
 import { Checks } from "./checks";
+import { Connections } from "./connections";
 import { DrainStatus } from "./drain-status";
 import { Links } from "./links";
 import { NodeLoad } from "./load";
@@ -21,7 +22,8 @@ export function NodePage({ name, tab }: { name: string; tab: string | undefined 
   const query = useQuery("NodeGet", { path: { node: name } });
   const node = query.data && knownNode(query.data);
   const [summary, load, checks] = [href("nodes", name), href("nodes", name, "load"), href("nodes", name, "checks")];
-  const current = [load, checks].find((target) => target === href("nodes", name, tab ?? "")) ?? summary;
+  const connections = href("nodes", name, "connections");
+  const current = [load, connections, checks].find((target) => target === href("nodes", name, tab ?? "")) ?? summary;
   return (
     <Page
       title={name}
@@ -36,12 +38,14 @@ export function NodePage({ name, tab }: { name: string; tab: string | undefined 
               tabs={[
                 ["Summary", summary],
                 ["Load", load],
+                ["Network and storage", connections],
                 ["Checks", checks],
               ]}
               current={current}
             />
             {current === summary && <Summary node={knownNode(node)} />}
             {current === load && <NodeLoad node={name} />}
+            {current === connections && <Connections node={name} />}
             {current === checks && <Checks node={name} />}
           </>
         )}
