@@ -5,6 +5,8 @@ import {
   Camera,
   Copy,
   Disc3,
+  Eraser,
+  FileCheck,
   Globe,
   HardDrive,
   type LucideIcon,
@@ -12,11 +14,13 @@ import {
   Pencil,
   Play,
   Power,
+  PowerOff,
   RotateCw,
   Server,
   SquareTerminal,
   TextCursorInput,
   Trash2,
+  Wrench,
   Zap,
 } from "lucide-preact";
 import { call } from "../../api/client";
@@ -62,6 +66,7 @@ export function actionsOf(vm: Named) {
     stop: action("Stop", Power, "VmStop", dialog("StopDialog"), vm.state === "stopped" && "The VM is stopped"),
     pause: action("Pause", Pause, "VmPause", () => call("VmPause", { path }), unlessRunning),
     resume: action("Resume", Play, "VmResume", () => call("VmResume", { path })),
+    shutDown: action("Shut down", PowerOff, "VmShutdown", dialog("ShutdownDialog"), unlessRunning),
     reboot: action("Reboot", RotateCw, "VmReboot", dialog("RebootDialog"), unlessRunning),
     reset: action("Reset", Zap, "VmReset", dialog("ResetDialog"), unlessRunning),
     migrate: action("Migrate", ArrowLeftRight, "VmMigrate", dialog("MigrateDialog"), unlessRunning),
@@ -73,6 +78,9 @@ export function actionsOf(vm: Named) {
     makeImage: action("Make image", Disc3, "ImageCreate", dialog("MakeImageDialog")),
     snapshot: action("Take snapshot", Camera, "SnapshotCreate", dialog("SnapshotDialog")),
     backup: action("Back up", Archive, "VmBackupCreate", dialog("BackupDialog")),
+    prepare: action("Prepare disks", Wrench, "VmPrepare", dialog("PrepareDialog")),
+    acceptDisks: action("Accept disks", FileCheck, "VmSet", dialog("AcceptDisksDialog")),
+    forget: action("Forget", Eraser, "VmForget", dialog("ForgetDialog")),
     remove: action("Delete", Trash2, "VmDelete", dialog("DeleteDialog"), unlessStopped),
   };
 }
@@ -129,6 +137,7 @@ export function PageActions({ vm }: { vm: Vm }) {
       <Button {...actions.edit} />
       <Menu label={`More actions for ${vm.name}`} text="More">
         {canStart(vm) && <MenuItem {...actions.startOn} />}
+        {pcOf(vm.spec) && isRunning(vm) && <MenuItem {...actions.shutDown} />}
         {pcOf(vm.spec) && <MenuItem {...actions.reboot} />}
         {vm.state !== "paused" && <MenuItem {...actions.pause} />}
         <MenuItem {...actions.reset} />
@@ -142,6 +151,13 @@ export function PageActions({ vm }: { vm: Vm }) {
         <MenuItem {...actions.moveAway} />
         <MenuItem {...actions.rename} />
         <hr />
+        {canStart(vm) && (
+          <>
+            <MenuItem {...actions.prepare} />
+            <MenuItem {...actions.acceptDisks} />
+            <MenuItem danger {...actions.forget} />
+          </>
+        )}
         <MenuItem danger {...actions.remove} />
       </Menu>
     </>

@@ -5,5 +5,6 @@ export { EditDialog } from "./edit";
 export { CloneDialog, DeleteDialog, RenameDialog } from "./lifecycle";
 export { MigrateDialog } from "./migrate";
 export { MoveDisksDialog, MoveRemoteDialog } from "./move";
-export { RebootDialog, ResetDialog, StartDialog, StopDialog } from "./power";
+export { RebootDialog, ResetDialog, ShutdownDialog, StartDialog, StopDialog } from "./power";
+export { AcceptDisksDialog, ForgetDialog, PrepareDialog } from "./recovery";
 export { SnapshotDialog } from "./snapshots";

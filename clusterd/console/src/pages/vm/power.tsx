@@ -1,11 +1,13 @@
-// Dialogs that start, stop, reboot and reset a VM.
+// Dialogs that start, stop, shut down, reboot and reset a VM.
 import { useState } from "preact/hooks";
 import { call } from "../../api/client";
 import { clusterctl } from "../../lib/command";
 import { duration } from "../../lib/format";
+import { parseTimeout } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
-import { CheckField } from "../../ui/form";
+import { CheckField, TimeoutField, useForm } from "../../ui/form";
 import { NodeField } from "./fields";
+import { followOperation } from "./follow";
 import type { Vm } from "./model";
 
 export function StartDialog({ vm: { name } }: { vm: Vm }) {
@@ -23,8 +25,8 @@ export function StartDialog({ vm: { name } }: { vm: Vm }) {
   );
 }
 
-export function StopDialog({ vm: { name, state, shutdown_timeout_s } }: { vm: Vm }) {
-  const [force, setForce] = useState(state === "stopping");
+export function StopDialog({ vm: { name, shutdown_timeout_s } }: { vm: Vm }) {
+  const [force, setForce] = useState(false);
   return (
     <FormDialog
       title={`Stop ${name}`}
@@ -44,6 +46,33 @@ export function StopDialog({ vm: { name, state, shutdown_timeout_s } }: { vm: Vm
         hint="Data that the guest has not written to its disks is lost."
         value={force}
         onChange={setForce}
+      />
+    </FormDialog>
+  );
+}
+
+export function ShutdownDialog({ vm: { name } }: { vm: Vm }) {
+  const { values, field } = useForm({ timeout: "5m", force: false });
+  const { timeout, force } = values;
+  const shutDown = async () =>
+    followOperation(
+      `Shutdown of ${name}`,
+      await call("VmShutdown", { path: { vm: name }, body: { timeout_s: parseTimeout(timeout), force } }),
+    );
+  return (
+    <FormDialog
+      title={`Shut down ${name}`}
+      operation="VmShutdown"
+      action="Shut down"
+      danger={force}
+      command={clusterctl("vm shutdown", [name], { timeout, "force-after-timeout": force })}
+      onSubmit={shutDown}
+    >
+      <TimeoutField required label="Timeout" hint="How long to wait for the guest." {...field("timeout")} />
+      <CheckField
+        label="Power off after the timeout"
+        hint="Otherwise a guest that does not shut down keeps running."
+        {...field("force")}
       />
     </FormDialog>
   );
