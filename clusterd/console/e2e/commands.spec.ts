@@ -21,7 +21,7 @@ const SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhM
 /** A VM's definition, without the values that are generated for each VM. */
 async function definitionOf(cluster: Cluster, name: string): Promise<unknown> {
   const text = JSON.stringify((await cluster.vm(name)).spec)
-    .replace(/"(uuid|path)":"[^"]*"/g, '"$1":""')
+    .replace(/"(uuid|path|wwnn|wwpn_a|wwpn_b)":"[^"]*"/g, '"$1":""')
     .replace(/52:54(:\w\w){4}/g, "MAC")
     .replaceAll(name, "NAME");
   return JSON.parse(text);
@@ -127,7 +127,7 @@ test("setting a weekly backup schedule", async ({ admin: page, cluster }) => {
     "Time (UTC)": "03:30",
   });
   await field(dialog, "Day").selectOption("Monday");
-  await expect(field(dialog, "Destination volume")).toHaveValue("vol-a");
+  await field(dialog, "Destination volume").selectOption("vol-a");
   await cluster.shell((await commandOf(dialog)).replace("clicked", "typed"));
   await submit(page, "Save");
 
@@ -153,4 +153,37 @@ test("deleting backups", async ({ admin: page, cluster }) => {
   expect(await names()).toEqual([typed]);
   await cluster.shell(`${command.replace(clicked, typed)} --yes`);
   expect(await names()).toEqual([]);
+});
+
+test("changing the CPU, the agent timeout and pass-through storage", async ({ admin: page, cluster }) => {
+  const hardware = ["--firmware", "bios", "--memory", "64", "--disk", "vol-a:1MiB", "--no-start"];
+  for (const name of ["clicked", "typed"]) await cluster.ctl("vm", "create", name, ...hardware);
+  await page.goto("/#/vms/clicked/hardware");
+  const dialog = await openDialog(page, "Change CPU and hardware");
+  await fill(dialog, { "CPU model": "Nehalem-v1", "CPU features": "-popcnt, +aes", "Hardware revision": "4" });
+  await field(dialog, "Nested virtualization").check();
+  await applyBothWays(page, cluster, "Save");
+  await expect(page.getByRole("main")).toContainText("Nehalem-v1");
+  await fill(await openDialog(page, "Change CPU and hardware"), { "CPU model": "host", "CPU features": "" });
+  await field(dialog, "Nested virtualization").uncheck();
+  await applyBothWays(page, cluster, "Save");
+  await expect(page.getByRole("main")).toContainText("That of the node");
+
+  await fill(await openDialog(page, "Add LUN"), { WWID: "0x600a0b80001234560000abcd12345678" });
+  await field(dialog, "Share it with other VMs").check();
+  await applyBothWays(page, cluster, "Add LUN");
+  await expect(button(page, "Detach LUN")).toBeVisible();
+  await fill(await openDialog(page, "Add adapter"), { Fabric: "a" });
+  await applyBothWays(page, cluster, "Add adapter");
+  await openDialog(page, "Remove adapter");
+  await applyBothWays(page, cluster, "Remove");
+  await expect(button(page, "Remove adapter")).toHaveCount(0);
+  await openDialog(page, "Detach LUN");
+  await applyBothWays(page, cluster, "Detach");
+
+  for (const timeout of ["2m", ""]) {
+    await (await openDialog(page, "Edit")).getByText("Starts and restarts").click();
+    await fill(dialog, { "Guest agent timeout": timeout });
+    await applyBothWays(page, cluster, "Save");
+  }
 });

@@ -2,7 +2,7 @@
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { MIB, mebibytes } from "../../lib/format";
-import { durationText, parseDuration, parseList, sizeText } from "../../lib/parse";
+import { durationText, parseDuration, parseList, parseTimeout, sizeText } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import {
   Advanced,
@@ -13,6 +13,7 @@ import {
   NumberField,
   SelectField,
   TextField,
+  TimeoutField,
   useForm,
 } from "../../ui/form";
 import { CONVERGENCE_LABEL, CONVERGENCE_NAMES } from "./migrate";
@@ -48,6 +49,7 @@ function valuesOf(spec: Spec) {
     protected: spec.protected ?? false,
     "on-crash": spec.on_crash,
     "on-reboot": spec.on_reboot,
+    "agent-timeout": pc?.agent_timeout_s ? durationText(pc.agent_timeout_s) : "",
     "start-order": String(spec.scheduling?.start_order ?? 0),
     "isolation-response": spec.scheduling?.isolation_response ?? "cluster",
     "isolation-delay": typeof delay === "number" ? delayText(delay) : "",
@@ -97,6 +99,7 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
           tpm: values.tpm,
           cdrom_first: values.boot === "cdrom",
           network_boot: values["network-boot"],
+          ...(changed("agent-timeout") && { agent_timeout_s: parseTimeout(values["agent-timeout"]) ?? 0 }),
         },
       },
     }),
@@ -110,6 +113,7 @@ function commandOf(name: string, spec: Spec, values: Values, changed: (key: keyo
   const tags = parseList(values.tags);
   return clusterctl("vm set", [name], {
     ...Object.fromEntries(keys.map((key) => [key, String(values[key])])),
+    ...(changed("agent-timeout") && { "agent-timeout": values["agent-timeout"] || "off" }),
     // Alone, `--boot` would also move the network behind the drives.
     ...(changed("boot") && values["network-boot"] === "first" && { "network-boot": "first" }),
     [`tpm=${String(values.tpm)}`]: changed("tpm"),
@@ -184,6 +188,14 @@ export function EditDialog({ vm }: { vm: Vm }) {
           <SelectField label="After a crash" options={END_ACTIONS} {...field("on-crash")} />
           <SelectField label="When the guest reboots" options={END_ACTIONS} {...field("on-reboot")} />
         </FieldRow>
+        {pcOf(spec) && (
+          <TimeoutField
+            label="Guest agent timeout"
+            placeholder="Off"
+            hint="An agent that stops answering for this long counts as a crash: 30s to 1h."
+            {...field("agent-timeout")}
+          />
+        )}
         <FieldRow>
           <SelectField
             label="When its node is isolated"

@@ -10,40 +10,23 @@ import { Empty } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { ComputeCard } from "./compute";
 import { CloudInitCard } from "./cloud-init";
+import { Name, type Row, rowsOf } from "./device-rows";
 import { AddDiskDialog, AddNicDialog, CdDialog, DetachDiskDialog, GrowDiskDialog, RemoveNicDialog } from "./devices";
 import { EditDiskDialog } from "./edit-disk";
 import { EditNicDialog } from "./edit-nic";
 import { DiskLimitsDialog, limitsText, rateText } from "./limits";
 import { BUS_NAMES, FIRMWARE_NAMES, NIC_NAMES, pcOf, type Vm, wantedSpec } from "./model";
-
-interface Row<Device> {
-  device: Device;
-  /** Its number for `clusterctl`. A pending addition has none. */
-  number?: number;
-  removed?: boolean;
-}
-
-/** The current devices, then those that are still to be added. */
-function rowsOf<Device>(now: Device[], wanted: Device[], key: (device: Device) => string): Row<Device>[] {
-  const isIn = (devices: Device[], device: Device) => devices.some((other) => key(other) === key(device));
-  return [
-    ...now.map((device, number) => ({ device, number, removed: !isIn(wanted, device) })),
-    ...wanted.filter((device) => !isIn(now, device)).map((device) => ({ device })),
-  ];
-}
-
-function Name({ kind, row: { number, removed } }: { kind: string; row: Row<unknown> }) {
-  return (
-    <span class="row">
-      {number === undefined ? <Badge tone="info">Addition pending</Badge> : `${kind} ${number}`}
-      {removed && <Badge tone="warn">Removal pending</Badge>}
-    </span>
-  );
-}
+import { SanCard } from "./san";
+import { SystemDialog } from "./system";
 
 export function Hardware({ vm }: { vm: Vm }) {
   const pc = pcOf(vm.spec);
   const kernel = vm.spec?.boot && "linux" in vm.spec.boot ? vm.spec.boot.linux : undefined;
+  const changeSystem = (
+    <Button small operation="VmSet" onClick={() => openDialog(<SystemDialog vm={vm} />)}>
+      Change CPU and hardware
+    </Button>
+  );
   const changeCds = (
     <Button small operation="VmSet" onClick={() => openDialog(<CdDialog vm={vm} />)}>
       Change CDs
@@ -54,20 +37,18 @@ export function Hardware({ vm }: { vm: Vm }) {
       <Disks vm={vm} />
       <Nics vm={vm} />
       <div class="columns">
-        <Card title="System">
+        <Card title="System" actions={changeSystem}>
           <Properties
             items={{
               Processors: count(vm.vcpus, "vCPU"),
-              "CPU model": vm.qemu_cpu || (vm.spec?.cpu_model === "host" ? "That of the node" : "Common to all nodes"),
+              "CPU model":
+                vm.qemu_cpu || pc?.cpu || (vm.spec?.cpu_model === "host" ? "That of the node" : "Common to all nodes"),
+              "CPU features": pc?.cpu_flags || undefined,
+              "Nested virtualization": pc && (pc.nested ? "On" : "Off"),
               Memory: mebibytes(vm.memory_mib),
               Firmware: pc && (pc.firmware_image ?? FIRMWARE_NAMES[pc.firmware]),
               TPM: pc && (pc.tpm ? "Version 2.0" : "None"),
               "Machine type": pc?.machine_type,
-              "Pass-through LUNs": vm.spec?.san?.luns.map((lun) => lun.wwid).join(", ") || undefined,
-              "Fibre Channel":
-                vm.spec?.san?.adapters
-                  .map((it) => `${it.fabric}: ${vm.wwpn_set === "b" ? it.wwpn_b : it.wwpn_a}`)
-                  .join(", ") || undefined,
               "Hardware revision": pc?.hardware_revision,
               Clock: pc && (pc.local_time ? "Local time" : "UTC"),
               Kernel: kernel && <code>{kernel.kernel}</code>,
@@ -91,6 +72,7 @@ export function Hardware({ vm }: { vm: Vm }) {
           </div>
         )}
       </div>
+      {pc && <SanCard vm={vm} />}
     </>
   );
 }

@@ -59,7 +59,8 @@ function pendingChanges({ spec, next }: Vm): string {
     differs("memory_mib") && `${mebibytes(next.memory_mib)} of memory`,
     differs("disks") && "disk changes",
     differs("nics") && "network changes",
-    differs("boot") && "firmware or boot changes",
+    differs("san") && "pass-through storage changes",
+    (differs("boot") || differs("cpu_model")) && "CPU, firmware or boot changes",
   ].filter(Boolean);
   return `Reboot the VM from here, or stop and start it, to apply: ${changes.join(", ") || "its new settings"}.`;
 }
