@@ -118,7 +118,7 @@ test("a VM is created, used through a drain and a daemon restart, and restored",
 
   await test.step("back it up and delete it", async () => {
     await page.goto("/#/vms/first/backups");
-    await openDialog(page, "Back up now");
+    await field(await openDialog(page, "Back up now"), "Destination volume").selectOption("vol-a");
     await submitOperation(page, "Back up");
     await expect(rowOf(page, "Backups", "Full")).toBeVisible();
     await field(await openDialog(page, "Stop"), "Power off immediately").check();

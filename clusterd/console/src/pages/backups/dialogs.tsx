@@ -19,7 +19,7 @@ export function BackupDialog({ vm }: { vm: Vm }) {
   const volumes = useVolumes();
   const { values, field } = useForm({ volume: "", full: false });
   const holdsDisk = (name: string) => vm.disks.some(({ volume }) => volume === name);
-  const volume = values.volume || (volumes.all?.find(({ name }) => !holdsDisk(name))?.name ?? volumes.first);
+  const volume = values.volume || (volumes.all?.find(({ name }) => !holdsDisk(name))?.name ?? "");
   const { full } = values;
   const backUp = async () =>
     followOperation(

@@ -1,7 +1,7 @@
 // The backup schedules with their latest results, and the dialogs that set and remove one.
 import { CalendarClock, Plus } from "lucide-preact";
-import { call } from "../../api/client";
-import { useQuery } from "../../api/query";
+import { allPages, call } from "../../api/client";
+import { ONCE, useLoad, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { count, duration } from "../../lib/format";
@@ -119,6 +119,24 @@ export function AddScheduleButton() {
   );
 }
 
+const loadVms = (signal: AbortSignal) =>
+  allPages(async (page_token) => {
+    const fields = "next_page,vms.name,vms.spec.tags,vms.spec.disks.volume";
+    const page = await call("VmList", { query: { fields, page_token }, signal });
+    return [page.vms, page.next_page];
+  });
+
+function warningOf({ vms, tags, volume }: { vms: string[]; tags: string[]; volume: string }, all: Schema<"VmView">[]) {
+  const covered = all.filter(({ name, spec }) => vms.includes(name) || spec?.tags.some((tag) => tags.includes(tag)));
+  const exposed = covered.filter(({ spec }) => spec?.disks.some((disk) => disk.volume === volume)).length;
+  const unusedTags = tags.filter((tag) => !covered.some(({ spec }) => spec?.tags.includes(tag)));
+  const warnings = [
+    exposed > 0 && `${volume} also holds the disks of ${exposed} of these VMs. If it fails, both copies are lost.`,
+    unusedTags.length > 0 && `No VM has the tag ${unusedTags.join(" or ")}.`,
+  ];
+  return warnings.filter(Boolean).join(" ");
+}
+
 function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
   const volumes = useVolumes();
   const existing = useQuery("ScheduleList", schedule ? null : {}).data?.schedules ?? [];
@@ -136,11 +154,12 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
   const body = {
     vms: parseList(values.vms),
     tags: parseList(values.tags),
-    volume: values.volume || volumes.first,
+    volume: values.volume,
     ...calendarOf(times),
     retention,
     verify_every_s: parseDuration(values.verify) ?? 0,
   };
+  const vms = useLoad("vms", loadVms, ONCE).data;
   const command = clusterctl("backup schedule set", [name || "NAME"], {
     vm: body.vms,
     tag: body.tags,
@@ -161,12 +180,13 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
       disabled={
         keepsNothing(retention) || (existing.some((it) => it.name === name) && "A schedule with this name exists")
       }
+      warning={vms && warningOf(body, vms)}
       command={command}
       onSubmit={save}
     >
       <FieldRow>
         <NameField label="Name" placeholder="nightly" disabled={schedule !== undefined} {...field("name")} />
-        <VolumeField label="Destination volume" volumes={volumes} {...field("volume")} value={body.volume} />
+        <VolumeField label="Destination volume" volumes={volumes} {...field("volume")} />
       </FieldRow>
       <FieldRow>
         <TextField label="VMs" placeholder="db, web-1" required={body.tags.length === 0} {...field("vms")} />

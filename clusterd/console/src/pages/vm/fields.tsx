@@ -32,7 +32,8 @@ export function VolumeField({ volumes, unset, ...props }: TextProps & { volumes:
   const options = (volumes.all ?? []).map(
     ({ name, size_bytes, free_bytes }) => [name, size_bytes ? `${name} (${bytes(free_bytes)} free)` : name] as const,
   );
-  const none = unset ?? (volumes.all?.length === 0 ? "Add a volume under Storage first" : undefined);
+  const prompt = props.value === "" ? "Choose…" : undefined;
+  const none = unset ?? (volumes.all?.length === 0 ? "Add a volume under Storage first" : prompt);
   return <SelectField required={!unset} {...props} options={none ? [["", none], ...options] : options} />;
 }
 
@@ -48,3 +49,6 @@ export function NodeField({ except, ...props }: TextProps & { except?: string })
 export function useNetworks(): string[] | undefined {
   return useQuery("NetworkList", {}, { on: ["network."], everyMs: 0 }).data?.networks.map(({ name }) => name);
 }
+
+/** Preselects a name only if there is no choice. The first of several networks could be the management network. */
+export const onlyChoice = (names: readonly string[]) => (names.length === 1 ? (names[0] ?? "") : "");

@@ -11,16 +11,15 @@ import { href, navigate } from "../../lib/router";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, PairsField, SelectField, useForm } from "../../ui/form";
 import { Empty, ErrorNotice, Notice } from "../../ui/states";
-import { NameField, useVolumes, VolumeField } from "./fields";
+import { NameField, onlyChoice, useVolumes, VolumeField } from "./fields";
 import { followMigration, followOperation } from "./follow";
 import { Checking, Preflight, Warnings } from "./migrate";
 import type { Vm } from "./model";
 
 export function MoveDisksDialog({ vm }: { vm: Vm }) {
   const volumes = useVolumes();
-  const [chosen, setVolume] = useState<string>();
+  const [volume, setVolume] = useState("");
   const current = [...new Set(vm.disks.map((disk) => disk.volume))];
-  const volume = chosen ?? volumes.all?.find(({ name }) => !current.includes(name))?.name ?? volumes.first;
   const path = { vm: vm.name };
   // A running VM's disks move in a migration to its own node.
   const live = vm.node ? { to: vm.node, to_volume: volume } : undefined;
@@ -53,7 +52,7 @@ export function MoveRemoteDialog({ vm }: { vm: Vm }) {
   const remotes = useQuery("RemoteList", { query: { local_only: true } }, ONCE);
   const names = remotes.data?.remotes.filter(({ state }) => state !== "invited").map(({ name }) => name) ?? [];
   const { values, field } = useForm({ remote: "", withStorage: true, name: "", volumes: "", networks: "" });
-  const remote = values.remote || (names[0] ?? "");
+  const remote = values.remote || onlyChoice(names);
   const mapping = {
     with_storage: values.withStorage,
     volumes: parsePairs(values.volumes) ?? {},
@@ -90,7 +89,13 @@ export function MoveRemoteDialog({ vm }: { vm: Vm }) {
   return (
     <FormDialog title={title} operation="VmMigrateRemote" action="Move" command={command} onSubmit={move}>
       {remotes.error && <ErrorNotice error={remotes.error} />}
-      <SelectField required label="Remote" options={names} {...field("remote")} value={remote} />
+      <SelectField
+        required
+        label="Remote"
+        options={remote ? names : [["", "Choose…"], ...names]}
+        {...field("remote")}
+        value={remote}
+      />
       <CheckField label="Copy disks that are not on a shared volume" {...field("withStorage")} />
       <Advanced>
         <NameField label="Name in the other cluster" required={false} placeholder={vm.name} {...field("name")} />

@@ -7,6 +7,7 @@ import { count, list, number } from "../../lib/format";
 import { parseList } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import { CheckField, ChoicesField, TextField, useForm } from "../../ui/form";
+import { TrashRetention } from "../storage/trash-retention";
 import { NameField, NodeField, useVolumes, VolumeField } from "../vm/fields";
 import * as actions from "./bulk-actions";
 import { type Action, runForAll } from "./bulk-run";
@@ -127,7 +128,7 @@ export function Snapshot({ vms }: Props) {
 export function BackUp({ vms }: Props) {
   const volumes = useVolumes();
   const { values, field } = useForm({ volume: "", full: false });
-  const volume = values.volume || volumes.first;
+  const { volume } = values;
   return (
     <BulkDialog
       vms={vms}
@@ -141,7 +142,6 @@ export function BackUp({ vms }: Props) {
         hint="Choose one that does not hold the VMs' disks."
         volumes={volumes}
         {...field("volume")}
-        value={volume}
       />
       <CheckField label="Full backups" {...field("full")} />
     </BulkDialog>
@@ -181,7 +181,7 @@ export function Delete({ vms }: Props) {
     >
       <p>
         This deletes the VMs{!values.keep && ", their disks"} and their snapshots, but no VM that is running or
-        protected. If the cluster has a trash, deleted disks stay there for a while.
+        protected. {!values.keep && <TrashRetention />}
       </p>
       <CheckField label="Keep the disk files" {...field("keep")} />
       <TextField

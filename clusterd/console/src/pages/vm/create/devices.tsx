@@ -3,7 +3,7 @@ import { Plus, X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { Button } from "../../../ui/button";
 import { type Binding, FieldRow, NumberField, SelectField, SizeField, TextField } from "../../../ui/form";
-import { VolumeField, type Volumes } from "../fields";
+import { onlyChoice, VolumeField, type Volumes } from "../fields";
 import { KeptDiskField } from "../kept-disks";
 import { DISK_BUSES } from "../model";
 import { canBeKept, type DiskDraft, type NicDraft, type Source } from "./draft";
@@ -98,7 +98,7 @@ export function NicList({ networks, ...list }: Binding<NicDraft[]> & { networks:
       title="Network interfaces"
       noun="interface"
       fixed={0}
-      added={{ network: networks[0] ?? "", vlan: "" }}
+      added={{ network: onlyChoice(networks), vlan: "" }}
       {...list}
     >
       {(field) => (

@@ -19,7 +19,7 @@ import { toastError } from "../../../ui/toast";
 import { ImageField, useImages } from "../../images/field";
 import { CloudInitFields, NO_CLOUD_INIT } from "../cloud-init-fields";
 import { ComputeFields, computeDraftOf } from "../compute-fields";
-import { NameField, NodeField, useNetworks, useVolumes } from "../fields";
+import { NameField, NodeField, onlyChoice, useNetworks, useVolumes } from "../fields";
 import { FIRMWARE_NAMES, optionsOf, OS_NAMES } from "../model";
 import "../vm.css";
 import { DiskList, NicList } from "./devices";
@@ -64,7 +64,8 @@ export function CreateDialog({ image }: { image?: Schema<"ImageView"> }) {
   const draft: Draft = {
     ...values,
     disks: values.disks.map((disk) => ({ ...disk, volume: disk.volume || volumes.first })),
-    nics: nics ?? (values.source === "test" ? [] : networks.slice(0, 1).map((network) => ({ network, vlan: "" }))),
+    nics:
+      nics ?? (values.source === "test" || networks.length === 0 ? [] : [{ network: onlyChoice(networks), vlan: "" }]),
   };
   const { source, name, start, node } = draft;
   const imageBytes = images.all?.find((image) => image.name === draft.image)?.size_bytes ?? 0;
