@@ -1,1 +1,0 @@
-import{a,N as r,aI as c,b1 as s,aP as l}from"./index-CULP92C7.js";function g({title:e,label:n,secret:t,expiresAt:o,children:i}){return a(l,{title:e,children:[a(r,{tone:"warn",children:["Copy it now: it cannot be shown again.",o&&` It expires on ${c(o)}.`]}),a(s,{label:n,text:t}),i]})}export{g as S};
