@@ -116,7 +116,7 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
     let servers = match isolated {
         Some(Ok(())) => Servers::start(&Client::new(&programs, folder.path())),
         Some(Err(error)) => {
-            eprintln!("leaving out the SMB share and the RBD pool: {error:#}");
+            host_util::skip!("the SMB share and the RBD pool", "{error:#}");
             Servers::default()
         }
         None => Servers::default(),
@@ -172,7 +172,7 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
 }
 
 fn skip(world: &mut World, actions: &[&str], reason: &str) {
-    eprintln!("leaving out {}: {reason}", actions.join(", "));
+    host_util::skip!(actions.join(", "), "{reason}");
     world
         .skipped
         .extend(actions.iter().map(|&name| name.to_owned()));

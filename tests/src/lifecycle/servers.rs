@@ -50,7 +50,7 @@ impl Servers {
         let is_usable = |volume: &str, scheme: &str, missing: Option<String>| {
             let checked = check_support(client, scheme, missing);
             checked
-                .inspect_err(|error| eprintln!("leaving out the volume {volume}: {error:#}"))
+                .inspect_err(|error| host_util::skip!(volume, "{error:#}"))
                 .is_ok()
         };
         Servers {
