@@ -173,13 +173,14 @@ Examples:
         #[arg(long)]
         force: bool,
     },
-    /// Delete a VM and its disks.
+    /// Delete a stopped VM, its disks and its snapshots.
     ///
     /// If the cluster has a trash, `volume trash restore` can bring both back for a while. Snapshots are deleted
     /// permanently.
     #[command(alias = "rm")]
     #[command(after_help = "Examples:
   clusterctl vm delete web
+  clusterctl volume trash restore --vm web
   clusterctl vm delete web --keep-disks")]
     Delete {
         /// The VM's name.

@@ -280,3 +280,16 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
     cluster.does("vm set deleted --accept-disks").await?;
     cluster.wait_running("deleted").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_says_that_the_snapshots_are_lost() -> anyhow::Result<()> {
+    let cluster = start(Setup::default()).await?;
+    cluster.create(&TestVm::small("db")).await?;
+    cluster.does("vm snapshot create db before").await?;
+    cluster.stop("db").await?;
+    let asked = cluster.ctl(&["vm", "delete", "db"]).await?.ended(2)?;
+    ensure!(asked.err.contains("and its snapshots"), "{asked:?}");
+    let deleted = cluster.does("-y vm delete db").await?;
+    ensure!(deleted.contains("but not the snapshots"), "{deleted}");
+    Ok(())
+}

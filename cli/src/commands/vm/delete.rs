@@ -41,6 +41,7 @@ pub(super) async fn run(
     let what = match keep_disks || (files.is_empty() && !devices.is_empty()) {
         true if has_snapshots => " and its snapshots",
         true => "",
+        false if has_snapshots => ", its disks and its snapshots",
         false => " and its disks",
     };
     let stays: String = devices
@@ -80,8 +81,13 @@ pub(super) async fn run(
             if let Some(time) =
                 trash::time_left(&mut connection, |file| file.deletion == done.log_index).await
             {
+                let except = if has_snapshots {
+                    ", but not the snapshots,"
+                } else {
+                    ""
+                };
                 output::text(format!(
-                    "  The disks stay in the trash for up to {time}; to undo: clusterctl volume trash restore --vm {name}"
+                    "  The disks{except} stay in the trash for up to {time}; to undo: clusterctl volume trash restore --vm {name}"
                 ))?;
             }
         }
