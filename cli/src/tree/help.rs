@@ -92,11 +92,16 @@ fn is_among(names: &str, option: &Arg) -> bool {
     names.split(' ').any(|name| option.get_long() == Some(name))
 }
 
-/// Moves the less common options of `command` and its subcommands from `-h` to headings in `--help`.
+/// Moves the less common options of `command` and its subcommands from `-h` to headings in `--help`, and hides empty
+/// defaults.
 pub(super) fn shorten(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|sub| {
         let path = format!("{path} {}", sub.get_name());
         shorten(sub, &path)
+    });
+    let command = command.mut_args(|option| match option.get_default_values() {
+        [default] if default.is_empty() => option.hide_default_value(true),
+        _ => option,
     });
     let Some((_, common)) = COMMON_OPTIONS.iter().find(|it| path.ends_with(it.0)) else {
         return command;

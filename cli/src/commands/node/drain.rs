@@ -116,7 +116,7 @@ pub struct UncordonArgs {
     /// The name, in `uncordon node NAME`.
     #[arg(hide = true)]
     name: Option<String>,
-    /// Also migrate back the VMs that the node's last drain moved away.
+    /// Also migrate back the VMs that the node's last drain moved away, in the background.
     #[arg(long)]
     failback: bool,
 }
