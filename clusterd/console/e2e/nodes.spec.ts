@@ -32,3 +32,14 @@ test("a node's page follows its new name", async ({ admin: page, cluster }) => {
   await cluster.shell(await commandOf(dialog));
   await cluster.untilUp("n3");
 });
+
+test("a node is cordoned and returned to service", async ({ admin: page, cluster }) => {
+  await page.goto("/#/nodes/n2");
+  await openDialog(page, "More actions for n2", "Cordon");
+  await submit(page, "Cordon");
+  expect(await cluster.ctl("node", "list")).toContain("cordoned");
+
+  await openDialog(page, "Uncordon");
+  await submit(page, "Uncordon");
+  await cluster.untilUp("n2");
+});

@@ -33,6 +33,7 @@ export const CONTROLS = {
   NetworkSet: ["pages/networks", "NetworkDialog"],
   NodeAdd: ["pages/nodes/join", "AddNodeDialog"],
   NodeConfirmOff: ["pages/nodes/actions", "ConfirmOffDialog"],
+  NodeCordon: ["pages/nodes/actions", "cordon"],
   NodeDrain: ["pages/nodes/drain-plan", "DrainDialog"],
   NodeDrainRemote: ["pages/nodes/drain-plan", "DrainDialog"],
   NodeLabel: ["pages/nodes/actions", "LabelsDialog"],

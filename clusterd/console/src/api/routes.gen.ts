@@ -64,6 +64,7 @@ export const ROUTES = {
   NodeGet: ["GET","/v1/nodes/{node}","viewer",true],
   NodeCheck: ["GET","/v1/nodes/{node}/checks","viewer",true],
   NodeConfirmOff: ["POST","/v1/nodes/{node}/confirm-off","operator",false],
+  NodeCordon: ["POST","/v1/nodes/{node}/cordon","operator",false],
   NodeDrainStatus: ["GET","/v1/nodes/{node}/drain","viewer",true],
   NodeDrain: ["POST","/v1/nodes/{node}/drain","operator",false],
   NodeDrainRemote: ["POST","/v1/nodes/{node}/drain-remote","operator",false],

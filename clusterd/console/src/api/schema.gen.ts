@@ -894,6 +894,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/nodes/{node}/cordon": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Allows a drained or quarantined node to run VMs again. Also cancels a drain or a removal. */
+        post: operations["NodeCordon"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/nodes/{node}/drain": {
         parameters: {
             query?: never;
@@ -7843,6 +7860,43 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    NodeCordon: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Also migrate back the VMs that the node's last drain moved away. */
+                    failback?: boolean;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeUncordonReply"];
                 };
             };
             503: components["responses"]["Error"];

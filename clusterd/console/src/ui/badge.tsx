@@ -10,7 +10,7 @@ export type Tone = "ok" | "info" | "warn" | "bad" | "neutral";
 const STATES: Record<Exclude<Tone, "neutral">, string> = {
   ok: "up running healthy ok succeeded cut-over online restarts",
   info: "starting stopping migrating migrates active joining draining invited exported queued",
-  warn: "waiting suspect isolated partial unstable drained leaving frozen paused held read-only warn warning incomplete preempted aborted",
+  warn: "waiting suspect isolated partial unstable cordoned drained leaving frozen paused held read-only warn warning incomplete preempted aborted",
   bad: "lost quarantined failed refused unreachable error impossible not-found down",
 };
 const TONES = new Map(

@@ -1,5 +1,5 @@
 // The actions on a node, and their dialogs. drain-plan.tsx has the dialog of a drain.
-import { LogOut, PowerOff, Tag, TextCursorInput, Trash2, Undo2 } from "lucide-preact";
+import { Ban, LogOut, PowerOff, Tag, TextCursorInput, Trash2, Undo2 } from "lucide-preact";
 import { call } from "../../api/client";
 import { isSilent } from "../../api/known";
 import type { Schema } from "../../api/types";
@@ -8,6 +8,7 @@ import { count, pairs } from "../../lib/format";
 import { parsePairs } from "../../lib/parse";
 import { href, navigate, route } from "../../lib/router";
 import { Button } from "../../ui/button";
+import { confirm } from "../../ui/confirm";
 import { FormDialog, openDialog } from "../../ui/dialog";
 import { CheckField, PairsField, useForm } from "../../ui/form";
 import { Menu, MenuItem } from "../../ui/menu";
@@ -18,7 +19,7 @@ import { DrainDialog } from "./drain-plan";
 
 export type Node = Schema<"NodeView">;
 
-const CORDONED: readonly Node["state"][] = ["draining", "drained", "leaving", "quarantined"];
+const CORDONED: readonly Node["state"][] = ["cordoned", "draining", "drained", "leaving", "quarantined"];
 
 export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
   const { name, state } = node;
@@ -54,7 +55,7 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
             Plan the drain again
           </MenuItem>
         )}
-        {silent && node.role !== "witness" && (
+        {(silent || state === "cordoned") && node.role !== "witness" && (
           <MenuItem icon={LogOut} operation="NodeDrain" onClick={drain}>
             Drain
           </MenuItem>
@@ -62,6 +63,11 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         {silent && (
           <MenuItem icon={Undo2} operation="NodeUncordon" onClick={() => openDialog(<UncordonDialog node={node} />)}>
             Uncordon
+          </MenuItem>
+        )}
+        {!node.cordoned && node.role !== "witness" && (
+          <MenuItem icon={Ban} operation="NodeCordon" onClick={() => cordon(name)}>
+            Cordon
           </MenuItem>
         )}
         <MenuItem icon={Tag} operation="NodeLabel" onClick={() => openDialog(<LabelsDialog node={node} />)}>
@@ -89,6 +95,16 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
     </>
   );
 }
+
+const cordon = (name: string) =>
+  confirm({
+    title: `Cordon ${name}`,
+    text: "Its VMs keep running. Until you uncordon it, VMs start and restart elsewhere, unless disks or rules tie them to it.",
+    action: "Cordon",
+    operation: "NodeCordon",
+    command: clusterctl("node cordon", [name]),
+    run: () => call("NodeCordon", { path: { node: name } }),
+  });
 
 function UncordonDialog({ node: { name, state } }: { node: Node }) {
   const { values, field } = useForm({ failback: false });
