@@ -31,8 +31,8 @@ fn rows() -> Vec<Row> {
         group("node", node::run, "Add, drain, patch and remove nodes"),
         command("node cordon", node::cordon::run,
             "Keep further VMs off a node, and leave its VMs running\n\n\
-            Until it is uncordoned, no VM starts on the node, migrates to it or fails over to it. A VM that stops there \
-            can start again only on another node."),
+            Until it is uncordoned, no VM starts on the node, migrates to it or fails over to it. Only a VM that its disks \
+            or rules tie to the node still starts there. Any other that reboots needs room on another node."),
         command("node rename", node::rename::run,
             "Rename a node. Its VMs keep running, and rules, volumes and networks follow it"),
 

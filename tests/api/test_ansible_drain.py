@@ -52,6 +52,13 @@ def test_a_node_is_drained_and_returned_once(ansible: Ansible, admin: Rest) -> N
     assert admin.get("/v1/vms/web")["node"] == "n1"
 
 
+def test_maintenance_leaves_a_cordon(ansible: Ansible, admin: Rest) -> None:
+    admin.call("POST", "/v1/nodes/n3/cordon", {})
+    assert outcomes(ansible.play(drain("n3"), drain("n3", state="active"))) == ["changed", "ok"]
+    assert admin.get("/v1/nodes/n3")["cordoned"]
+    admin.call("POST", "/v1/nodes/n3/uncordon", {})
+
+
 def test_a_vm_that_cannot_move_prevents_the_drain(ansible: Ansible, admin: Rest) -> None:
     node = admin.create_vm("pinned", start=True, scheduling={"drain": "stay"})["node"]
     (result,) = ansible.play(drain(node))

@@ -501,3 +501,12 @@ fn move_does_not_wait_for_a_fill_that_will_not_continue() {
     let refused = a.refused(export.into());
     assert!(refused.to_string().contains("start the VM"), "{refused}");
 }
+
+#[test]
+fn an_offer_omits_the_cordon_of_its_source() {
+    let mut scene = scene();
+    let node = scene.a.vm(scene.web).ownership.owner.unwrap();
+    let cordon = crate::SchedulingCommand::Cordon { node };
+    scene.a.done(Command::Scheduling(cordon));
+    assert!(!scene.export().1.node.cordoned);
+}

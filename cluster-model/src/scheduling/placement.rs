@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{MigrationId, NodeId, VmId};
 use crate::replicated::event::{Why, counted};
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::placement::check_accepts;
 use crate::replicated::rules::placement::{Room, binds_affinity, check_room, check_rule};
 pub use crate::replicated::rules::placement::{applies, forbidding_rule, may_run, preflight};
-use crate::replicated::rules::requirements::check_accepts_vms;
 pub use crate::replicated::rules::requirements::{Check, compatible, on_networks};
 use crate::replicated::rules::requirements::{requirements, snapshots_can_follow};
 use crate::replicated::state::{ClusterState, Node, StorageMove, Vm};
@@ -45,7 +45,7 @@ fn constraints_in(
     node: &Node,
     with_affinity: bool,
 ) -> Result<(), Rejection> {
-    check_accepts_vms(node)?;
+    check_accepts(fleet.state, vm, node)?;
     requirements(fleet.state, vm, node, |volume| {
         fleet.volume_down(node.id, volume)
     })

@@ -210,7 +210,12 @@ pub(crate) fn pack<'s>(
 fn exceeds_capacity(fleet: &Fleet<'_>, units: &[Unit<'_>]) -> bool {
     /// Bounds the cost when all units differ in size.
     const SIZES_MAX: usize = 64;
-    let hosts = || fleet.hosts.iter().filter(|host| host.accepts);
+    let hosts = || {
+        fleet
+            .hosts
+            .iter()
+            .filter(|host| host.accepts || host.node.cordoned)
+    };
     let exceeds = |mut sizes: Vec<u64>, free: Vec<u64>| {
         sizes.sort_unstable_by_key(|size| Reverse(*size));
         let mut count = 0;
@@ -350,7 +355,7 @@ fn options_of(fleet: &Fleet<'_>, level: &Level<'_, '_>, classes: Option<&[usize]
     let free = fleet
         .hosts
         .iter()
-        .filter(|host| host.accepts)
+        .filter(|host| host.accepts || host.node.cordoned)
         .map(|host| host.memory_free_mib());
     if free.filter(|free| *free >= level.least_mib).sum::<u64>() < level.rest_mib {
         return Vec::new();

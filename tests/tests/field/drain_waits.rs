@@ -27,6 +27,10 @@ async fn drain_explains_its_wait_and_gives_up() -> anyhow::Result<()> {
             Ok(words.iter().all(|it| shown.contains(it)).then_some(()))
         })
         .await?;
+        cluster.does("node cordon n2").await?;
+        cluster
+            .refuses("-y operation cancel drain-n2", "also end the cordon")
+            .await?;
         for node in &cluster.local.nodes {
             shift_wall_clock(&node.folder.join("clock"), 660 * 1_000_000_000)?;
         }

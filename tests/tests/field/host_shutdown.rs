@@ -142,5 +142,20 @@ async fn cordon_keeps_vms_off_a_node_and_outlasts_its_shutdown() -> anyhow::Resu
     cluster.refuses("migrate web --to n2", "uncordon").await?;
     cluster.does("uncordon n2").await?;
     cluster.does("migrate web --to n2").await?;
+
+    // The cordon blocks neither a storage move nor the start of a VM with local disks.
+    let directory = tempfile::tempdir()?;
+    let add = format!(
+        "volume add local dir:{} --nodes n2",
+        directory.path().display()
+    );
+    cluster.does(&add).await?;
+    cluster.does("node cordon n2").await?;
+    cluster
+        .does("vm move-storage web --to-volume local")
+        .await?;
+    cluster.stop("web").await?;
+    cluster.does("vm start web").await?;
+    cluster.wait_progress("web").await?;
     cluster.no_loss("web")
 }

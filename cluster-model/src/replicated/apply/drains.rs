@@ -73,7 +73,7 @@ impl ClusterState {
                 by_node: false,
             },
         );
-        self.abort_incoming(entry, node, &text!(NodeBeingDrained, name));
+        self.abort_incoming(entry, node, None, &text!(NodeBeingDrained, name));
         self.note(
             entry,
             Severity::Info,
@@ -94,7 +94,7 @@ impl ClusterState {
         if !std::mem::replace(&mut known.cordoned, true) {
             let detail = text!(Cordoned, name = known.name);
             self.failbacks.remove(&node);
-            self.abort_incoming(entry, node, &detail);
+            self.abort_incoming(entry, node, Some(node), &detail);
             let objects = vec![Object::Node(node)];
             self.note(
                 entry,
@@ -108,11 +108,18 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    fn abort_incoming(&mut self, entry: &mut Entry<'_>, node: NodeId, reason: &str) {
+    fn abort_incoming(
+        &mut self,
+        entry: &mut Entry<'_>,
+        node: NodeId,
+        except_from: Option<NodeId>,
+        reason: &str,
+    ) {
         let incoming: Vec<_> = self
             .migrations
             .values()
             .filter(|migration| migration.to == node && migration.is_open())
+            .filter(|migration| Some(migration.from) != except_from)
             .map(|migration| migration.id)
             .collect();
         for migration in incoming {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::iter::{once, once_with};
 
 use super::requirements::{
-    Check, check_accepts_vms, migration_checks, requirements, snapshots_can_follow,
+    Check, check_state, migration_checks, requirements, snapshots_can_follow,
 };
 use super::{affinity, qemu};
 use crate::feature_levels::{HARDWARE_REVISIONS, SCHEDULER};
@@ -52,7 +52,7 @@ pub fn preflight(
         .chain(once_with(move || {
             (
                 "destination",
-                check_accepts_vms(destination).and(state.check_kvm(destination)),
+                check_accepts(state, vm, destination).and(state.check_kvm(destination)),
             )
         }))
         .chain(migration_checks(vm, source, destination))
@@ -273,12 +273,22 @@ fn constraints_now(
         }))
 }
 
+/// Checks that a node's state allows it to take this VM. A cordon exempts the node's own VMs, and those that can run
+/// nowhere else, so that it neither blocks a storage move nor turns a reboot into an outage.
+pub(crate) fn check_accepts(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
+    let is_exempt = || match vm.ownership.owner {
+        Some(owner) => owner == node.id,
+        None => possible_owners(state, vm.id, &vm.disks).all(|it| it.id == node.id),
+    };
+    check_state(node, node.cordoned && !is_exempt())
+}
+
 /// Checks whether `vm` may run on `node` now: node state, requirements, rules and capacity.
 ///
 /// # Errors
 /// The first constraint that forbids it.
 pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejection> {
-    check_accepts_vms(node)?;
+    check_accepts(state, vm, node)?;
     constraints_now(state, vm, node, true).try_for_each(|(_, result)| result)
 }
 

@@ -14,6 +14,10 @@ use crate::text::text;
 
 /// Checks that a node's role, liveness and maintenance state allow it to accept VMs.
 pub(crate) fn check_accepts_vms(node: &Node) -> Result<(), Rejection> {
+    check_state(node, node.cordoned)
+}
+
+pub(super) fn check_state(node: &Node, is_cordoned: bool) -> Result<(), Rejection> {
     let unfit = |reason: &str| {
         Err(Rejection::NodeUnfit {
             node: node.id,
@@ -28,7 +32,7 @@ pub(crate) fn check_accepts_vms(node: &Node) -> Result<(), Rejection> {
         (_, _, MaintenanceState::Draining) => unfit(text!(UnfitDraining)),
         (_, _, MaintenanceState::Leaving) => unfit(text!(UnfitLeaving)),
         (_, _, MaintenanceState::Drained) => unfit(text!(UnfitDrained)),
-        (_, _, MaintenanceState::Active) if node.cordoned => unfit(text!(UnfitCordoned)),
+        (_, _, MaintenanceState::Active) if is_cordoned => unfit(text!(UnfitCordoned)),
         (_, Liveness::Up, MaintenanceState::Active) => Ok(()),
     }
 }

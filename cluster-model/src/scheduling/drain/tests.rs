@@ -244,6 +244,27 @@ fn a_cordoned_node_keeps_its_vms_and_receives_none() {
     assert!(world.state.accepts_vms(&world.state.nodes[&node]));
 }
 
+#[test]
+fn only_a_vm_that_can_run_nowhere_else_starts_on_a_cordoned_node() {
+    for nodes in [1, 2] {
+        let mut world = World::new(nodes, 1_000);
+        let vm = world.running("a", 100, NODE);
+        world.done(Command::Scheduling(crate::SchedulingCommand::Cordon {
+            node: NODE,
+        }));
+        world.done(Command::Release {
+            vm,
+            node: NODE,
+            expects: world.token(vm),
+            reason: crate::ReleaseReason::GuestReset,
+        });
+        for command in crate::scheduling::failover::plan(&world.state, &Observed::default()) {
+            world.done(command);
+        }
+        assert_eq!(world.vm(vm).ownership.owner, Some(NodeId(nodes)));
+    }
+}
+
 /// Applies the drains' commands at a time until there are no more.
 fn settle_at(world: &mut World, at_ms: u64) {
     let observed = Observed {

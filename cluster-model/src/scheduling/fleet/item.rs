@@ -2,6 +2,7 @@
 
 use super::Fleet;
 use crate::ids::{MigrationId, VmId};
+use crate::replicated::rules::placement::check_accepts;
 use crate::replicated::state::{Disk, HugePages, StorageMove, Vm};
 use crate::scheduling::requirements::{
     compatible, on_networks, requirements, snapshots_can_follow,
@@ -74,7 +75,13 @@ impl<'s> Fleet<'s> {
 
     /// Whether a host could take an item if it were empty, apart from the item's requirements.
     pub(crate) fn allows(&self, item: &VmDemand<'_>, at: usize) -> bool {
-        self.hosts[at].accepts && item.source != Some(at) && self.rules.selects(item, at)
+        let host = &self.hosts[at];
+        let is_exempt = |vm: &Vm| {
+            vm.ownership.owner.is_none() && check_accepts(self.state, vm, host.node).is_ok()
+        };
+        let accepts = host.accepts
+            || (host.node.cordoned && !host.is_hidden && item.vm.is_some_and(is_exempt));
+        accepts && item.source != Some(at) && self.rules.selects(item, at)
     }
 
     /// Whether a host meets an item's requirements. This is the slowest of the checks.

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::{OperationsService, denied};
 use crate::admin::Principal;
 use crate::admin::error::{invalid, status};
-use crate::admin::service::{Answers, parse_change};
+use crate::admin::service::{Answers, node_named, parse_change};
 use crate::admin::views::vm_reference;
 
 const DRAIN_PREFIX: &str = "drain-";
@@ -341,6 +341,11 @@ impl OperationsService {
             if !is_open(&before) {
                 return Err(invalid(format!(
                     "the drain has ended; to use the node again: clusterctl uncordon {node}"
+                )));
+            }
+            if node_named(&*self.admin.cluster_state()?, node)?.cordoned {
+                return Err(invalid(format!(
+                    "cancelling the drain would also end the cordon of {node}; to do both: clusterctl uncordon {node}"
                 )));
             }
             let uncordon = NodeUncordonRequest {

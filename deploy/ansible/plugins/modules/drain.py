@@ -22,6 +22,7 @@ options:
     description:
       - V(drained) moves the node's VMs away.
       - V(active) ends a drain or a quarantine. With O(wait), it first waits until a rebooted node is back.
+      - A node that was cordoned with C(clusterctl node cordon) stays out of service.
     type: str
     choices: [drained, active]
     default: drained
@@ -158,7 +159,9 @@ class DrainTask:
         node = self.task.poll(self.node_path, until_back if self.waits else lambda _: None)
         if node["state"] == "leaving":
             raise BatonError(f"{self.node} is being removed; to cancel: clusterctl uncordon {self.node}", "E-LEAVING")
-        if status["state"] != "not-draining" or node["state"] in ("cordoned", "quarantined"):
+        if node.get("cordoned"):
+            self.task.warn(f"{self.node} stays cordoned; to return it to service: clusterctl uncordon {self.node}")
+        elif status["state"] != "not-draining" or node["state"] == "quarantined":
             if not self.task.check_mode:
                 request = {"failback": self.task.options["failback"]}
                 reply = self.task.client.change("POST", f"{self.node_path}/uncordon", request)

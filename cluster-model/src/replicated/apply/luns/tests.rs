@@ -261,7 +261,7 @@ fn a_lost_node_stays_while_it_may_write_an_unfenced_lun() {
         san.lose(3);
         let remove = Command::RemoveNode { node: NodeId(3) };
         if may_go {
-            drop(san.world.done(remove))
+            san.world.done(remove);
         } else {
             assert!(
                 san.world

@@ -137,9 +137,9 @@ fn only_the_additional_memory_counts_against_a_quota() {
         scene.world.state.quotas.insert(name("team"), quota);
         let start = start_command(restore(&scene), None, false);
         if fits {
-            drop(scene.world.done(start))
+            scene.world.done(start);
         } else {
-            drop(scene.world.refused(start))
+            scene.world.refused(start);
         }
     }
 }
