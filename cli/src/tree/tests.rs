@@ -191,6 +191,14 @@ fn short_help_fits_50_lines() {
 }
 
 #[test]
+fn help_shows_no_empty_default() {
+    for (path, mut command) in commands() {
+        let help = command.render_help().to_string();
+        assert!(!help.contains(r#"[default: ""]"#), "{path}");
+    }
+}
+
+#[test]
 fn options_that_only_long_help_shows_have_headings() {
     for (path, name, option) in options().iter().filter(|it| it.2.is_hide_short_help_set()) {
         assert!(option.get_help_heading().is_some(), "{path} --{name}");

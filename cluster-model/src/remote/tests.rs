@@ -507,6 +507,6 @@ fn an_offer_omits_the_cordon_of_its_source() {
     let mut scene = scene();
     let node = scene.a.vm(scene.web).ownership.owner.unwrap();
     let cordon = crate::SchedulingCommand::Cordon { node };
-    scene.a.done(Command::Scheduling(cordon));
+    scene.a.done(crate::Command::Scheduling(cordon));
     assert!(!scene.export().1.node.cordoned);
 }
