@@ -903,7 +903,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Allows a drained or quarantined node to run VMs again. Also cancels a drain or a removal. */
+        /** Makes a node refuse further VMs until it is uncordoned. Its VMs keep running. */
         post: operations["NodeCordon"];
         delete?: never;
         options?: never;
@@ -4108,7 +4108,7 @@ export interface components {
          * @description The state of a node.
          * @enum {string}
          */
-        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined" | "isolated";
+        NodeState: "unknown" | "joining" | "up" | "suspect" | "draining" | "drained" | "leaving" | "lost" | "quarantined" | "isolated" | "cordoned";
         /** @description Reply to Admin.NodeUncordon. */
         NodeUncordonReply: {
             /** @description The plan for each VM that should return. */
@@ -4118,6 +4118,8 @@ export interface components {
         NodeView: {
             /** @description The address of its API, as host:port. */
             address: string;
+            /** @description Whether it was cordoned. `state` shows this only while the node is up and has no drain. */
+            cordoned: boolean;
             /**
              * Format: double
              * @description The CPU demand of its VMs, where 1 is all offered CPUs: the time that they run or wait to run.
@@ -5233,6 +5235,8 @@ export interface components {
             /** @description With `retention`: keep, needed (by a backup that is kept) or remove. */
             verdict: string;
             vm: string;
+            /** @description The UUID of its VM, if the backup records it. */
+            vm_uuid: string;
             /** @description A condition that does not prevent a restore, such as a date in the future. */
             warning: string;
         };
@@ -7883,10 +7887,7 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": {
-                    /** @description Also migrate back the VMs that the node's last drain moved away. */
-                    failback?: boolean;
-                };
+                "application/json": Record<string, never>;
             };
         };
         responses: {
@@ -7896,7 +7897,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["NodeUncordonReply"];
+                    "application/json": components["schemas"]["Done"];
                 };
             };
             503: components["responses"]["Error"];
