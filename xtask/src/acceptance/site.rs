@@ -12,8 +12,8 @@ use anyhow::{Context, bail, ensure};
 use crate::guest::{self, pc};
 use crate::{build, package};
 
-/// The slowest step is the first boot of a cloud image on an emulated CPU.
-const STEP_TIMEOUT: &str = "10m";
+/// Ends a step that hangs. The slowest boots a cloud image on an emulated CPU, which takes ten minutes on a busy host.
+const STEP_TIMEOUT: &str = "30m";
 /// The exit code of timeout(1).
 const TIMED_OUT: i32 = 124;
 
