@@ -182,6 +182,8 @@ impl Packer<'_> {
                     .env_remove("CARGO_TARGET_DIR")
                     .env("CARGO_PROFILE_DEV_DEBUG", "0")
                     .args(["install", "--quiet", "--debug", "--locked"])
+                    // Unoptimized, the SHA-3 digests of the RPMs take minutes.
+                    .args(["--config", "profile.dev.package.keccak.opt-level=3"])
                     .args([
                         "--no-default-features",
                         name,
