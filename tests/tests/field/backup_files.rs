@@ -82,7 +82,7 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     let pattern: Vec<u8> = (0..3_500_001_u32).map(|at| (at % 251) as u8).collect();
     std::fs::write(&large, &pattern)?;
     build_disk(&disk, &large)?;
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let image = format!("--image {} --firmware bios", disk.display());
     (cluster.does(&format!("vm create db {image} --memory 64 --tag prod"))).await?;
     cluster.does("-y vm stop db --force").await?;

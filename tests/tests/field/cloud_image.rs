@@ -17,7 +17,7 @@ const PROMPT: &str = "ada@cloud:~$ ";
 /// Starts a cluster and creates the VM `cloud` with these options.
 async fn booting(options: &[&str]) -> anyhow::Result<TestCluster> {
     let image = pc::cloud_image()?.display().to_string();
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     cluster.ctl(&["image", "import", &image]).await?.ended(0)?;
     let create = ["vm", "create", "cloud", "--memory", "512"];
     let create = [&create[..], &["--disk", "vol-a:1GiB:cloud"], options].concat();

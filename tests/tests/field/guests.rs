@@ -139,7 +139,7 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
 async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
-        ..Setup::new(3, Leases::Fast)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     cluster
@@ -164,7 +164,7 @@ async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::kernel(folder.path(), End::Reset)?;
     let path = kernel.display().to_string();
@@ -186,7 +186,7 @@ async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::echo(folder.path())?.display().to_string();
     let create = ["vm", "create", "echo", "--kernel", &kernel];

@@ -33,7 +33,7 @@ async fn wait_recorded(cluster: &TestCluster) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn hosts_change_their_addresses() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     // The next subnets are free, because this is the test's only cluster and has no relay.
     cluster.local.plan.subnet[1] += 1;
 
@@ -77,7 +77,7 @@ async fn hosts_change_their_addresses() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn host_and_node_change_their_names() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::new(2, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(2, Leases::Short)).await?;
     let directory = tempfile::tempdir()?;
     let path = directory.path().display();
     let add = format!("volume add local dir:{path} --nodes n2");

@@ -94,7 +94,7 @@ async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
 #[ignore = "long tier: waits for several alerts and retries"]
 async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Result<()> {
     let (mut cluster, server) = (
-        TestCluster::start(Setup::new(5, Leases::Fast)).await?,
+        TestCluster::start(Setup::new(5, Leases::Short)).await?,
         Server::start()?,
     );
     configure(&cluster, &server).await?;

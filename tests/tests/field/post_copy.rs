@@ -71,7 +71,7 @@ async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     if !can_wait_for_pages(test) {
         return Ok(());
     }
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     cluster.create(&hot()).await?;
     let before = cluster.wait_progress("hot").await?;
 

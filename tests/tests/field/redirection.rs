@@ -28,7 +28,7 @@ pub(super) async fn wait_events(
 async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Fast)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     let vm = cluster.create(&TestVm::small("db")).await?;

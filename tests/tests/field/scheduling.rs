@@ -198,7 +198,7 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
 async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
     let cluster = start_cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Fast)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     run_vm(&cluster, "a", "n1", "--memory 64").await?;
@@ -235,15 +235,16 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
 async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
     let cluster = start_cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Fast)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     cluster.does("cluster set storage_leases=false").await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;
     cluster.does("ha disarm --for 10m").await?;
     cluster.isolate("n3", false);
-    // Twice the time after which the fast profile declares a node lost.
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(6);
+    // Twice the time after which a node is declared lost.
+    let lost_after = std::time::Duration::from_millis(Leases::Short.settings().lost_ms.into());
+    let until = std::time::Instant::now() + lost_after * 2;
     wait_until("the end of the lease", async || {
         Ok((std::time::Instant::now() > until).then_some(()))
     })

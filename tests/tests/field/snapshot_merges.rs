@@ -165,7 +165,7 @@ async fn deleted_snapshots_are_merged_on_nfs() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn snapshots_are_merged_in_a_remote_directory() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let url = format!("dir:{}", folder.path().display());
     let add = ["volume", "add", "own", &url, "--nodes", "n3"];

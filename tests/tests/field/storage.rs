@@ -16,7 +16,7 @@ use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, signal_nfs, s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let mut number = 0;
     for name in ["gone", "kept"] {
         number = cluster.create(&TestVm::small(name)).await?.id;
@@ -58,7 +58,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
         cluster.create(&TestVm::small(name)).await?;
@@ -101,7 +101,7 @@ async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
     for name in names {
         cluster.create(&TestVm::small(name)).await?;
@@ -141,7 +141,7 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
     }
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let small = SmallTmpfs::mount(folder.path(), 64)?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));
@@ -213,7 +213,7 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     let outage = Duration::from_secs(by_tier(60, 600));
     let cluster = TestCluster::start(Setup {
         memory_mib: 4_096,
-        ..Setup::new(3, Leases::Fast)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     let _link = Gigabit::to(cluster.local.nfs.address.ip())?;

@@ -130,7 +130,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: cargo xtask field"]
 async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
     let mut fixture = ExportedVm::new(&cluster, "vol-a").await?;
     let add = format!("volume add own dir:{} --nodes n2", folder.path().display());

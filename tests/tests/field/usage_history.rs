@@ -101,7 +101,7 @@ async fn history_outlives_the_leader_that_recorded_it() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: waits for several samples and a repair"]
 async fn a_returning_node_catches_up_and_keeps_history_across_a_restart() -> anyhow::Result<()> {
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Fast)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let away = cluster.local.index_of("n3")?;
     cluster.local.kill_node(away);
     cluster.create_on(&web(), Some("n1")).await?;
