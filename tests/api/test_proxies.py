@@ -16,7 +16,7 @@ from websocket import ABNF
 from harness.cluster import VOLUME, Cluster, dev_cluster
 from harness.grpc_client import Stubs
 from harness.programs import run_program
-from harness.proxies import PROXY_ADDRESS, Proxy, printed, running_proxy
+from harness.proxies import PROXY_ADDRESS, Proxy, running_proxy
 from harness.rest import Rest, error_of, new_client_address, small_spec
 from harness.streams import event_stream, from_now, next_frame, read_until, web_socket
 from harness.waiting import TIMEOUT_S, wait_for
@@ -29,7 +29,8 @@ CLAIMED_ADDRESS = "127.9.9.9"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with dev_cluster(config=printed("toml")) as cluster:
+    # The manual's nginx configuration verifies all nodes against the second name.
+    with dev_cluster(config='tls-names = ["n1.example.com", "baton.example.com"]') as cluster:
         admin = cluster.rest()
         admin.call("PATCH", "/v1/settings", {"trusted_proxies": PROXY_ADDRESS})
         admin.post("/v1/users", {"name": "ann", "role": "admin", "password": ANN["password"]})
