@@ -34,6 +34,13 @@ pub struct Args {
 }
 
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
+    // Not an error, because a newer server may have more types.
+    if !is_known_prefix(&args.kind) {
+        eprintln!(
+            "warning: no known event type starts with {:?}; see docs/reference/events.md",
+            args.kind
+        );
+    }
     let mut request = EventsRequest {
         follow: args.follow,
         since_ms: args
@@ -58,6 +65,11 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             outcome => return outcome.map(|()| ExitCode::SUCCESS),
         }
     }
+}
+
+fn is_known_prefix(prefix: &str) -> bool {
+    let mut types = include_str!("../manual/event_types.txt").lines();
+    types.any(|line| line.starts_with(prefix))
 }
 
 /// Prints the stream, and advances `request` past each event so that it can resume.
@@ -101,4 +113,19 @@ pub fn line(event: &EventView, indent: usize) -> String {
     // On a narrow terminal, the detail starts on the next line.
     let indent = indent + head.chars().count();
     format!("{head}{}", output::hanging(&detail, indent))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_known_prefix;
+
+    #[test]
+    fn misspelled_types_are_noticed() {
+        for prefix in ["", "node.", "vm.snapshot", "node.cordoned"] {
+            assert!(is_known_prefix(prefix), "{prefix}");
+        }
+        for prefix in ["nodes.", "cordoned"] {
+            assert!(!is_known_prefix(prefix), "{prefix}");
+        }
+    }
 }

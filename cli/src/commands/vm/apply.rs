@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
+use proto::admin::{CloudInit, VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
 use proto::cloud_init::user_data;
 use serde::Serialize;
 
@@ -139,6 +139,9 @@ async fn plan(
     let dry_run = connection.operations.vm_apply(request.clone()).await?;
     let dry_run = dry_run.into_inner();
     check_user_data(&request, dry_run.before.as_ref())?;
+    if let Some(warning) = cloud_init_warning(&dry_run) {
+        eprintln!("warning: {warning}");
+    }
     request.dry_run = false;
     request.defined = dry_run.before.as_ref().map(|before| before.defined);
     // The server takes a repeated request ID for a retry.
@@ -150,13 +153,31 @@ async fn plan(
     Ok(Plan { request, dry_run })
 }
 
+fn cloud_init(spec: &VmSpec) -> Option<&CloudInit> {
+    match &spec.boot {
+        Some(Boot::Disk(boot)) => boot.cloud_init.as_ref(),
+        _ => None,
+    }
+}
+
+/// Warns of changed data that cloud-init will ignore. Running it again unasked would replace the SSH host keys.
+fn cloud_init_warning(reply: &VmApplyReply) -> Option<String> {
+    let vm = reply.after.as_ref()?;
+    let [before, after] = [reply.before.as_ref()?, vm].map(changes::desired_spec);
+    let (before, after) = (cloud_init(&before)?, cloud_init(&after)?);
+    (before != after && before.generation() == after.generation()).then(|| {
+        format!(
+            "a guest that has booted ignores changed cloud-init data; to apply it at the next start, \
+             with new SSH host keys: clusterctl vm set {} --rerun-cloud-init",
+            vm.name
+        )
+    })
+}
+
 /// Checks new user data, which an older server does not. Data that the VM already has must not block other changes.
 fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<(), CliError> {
     fn of(spec: &VmSpec) -> Option<&str> {
-        match &spec.boot {
-            Some(Boot::Disk(boot)) => Some(&boot.cloud_init.as_ref()?.user_data),
-            _ => None,
-        }
+        Some(&cloud_init(spec)?.user_data)
     }
     let before = before.map(changes::desired_spec);
     match request.spec.as_ref().and_then(of) {
@@ -296,5 +317,47 @@ fn creation(name: String, is_plan: bool) -> Outcome {
             at_next_start: false,
         }],
         name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::DiskBoot;
+
+    use super::*;
+
+    fn vm(user_data: &str, generation: Option<u32>) -> VmView {
+        let boot = DiskBoot {
+            cloud_init: Some(CloudInit {
+                user_data: user_data.into(),
+                generation,
+                ..CloudInit::default()
+            }),
+            ..DiskBoot::default()
+        };
+        VmView {
+            spec: Some(VmSpec {
+                boot: Some(Boot::Disk(boot)),
+                ..VmSpec::default()
+            }),
+            ..VmView::default()
+        }
+    }
+
+    #[test]
+    fn only_ignored_cloud_init_changes_get_a_warning() {
+        for (before, after, warns) in [
+            (Some(vm("a", None)), vm("b", None), true),
+            (Some(vm("a", None)), vm("b", Some(1)), false),
+            (Some(vm("a", None)), vm("a", None), false),
+            (None, vm("a", None), false),
+        ] {
+            let reply = VmApplyReply {
+                before,
+                after: Some(after),
+                ..VmApplyReply::default()
+            };
+            assert_eq!(cloud_init_warning(&reply).is_some(), warns);
+        }
     }
 }
