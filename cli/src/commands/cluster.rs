@@ -41,7 +41,7 @@ Examples:
     /// Back up and restore the cluster's state.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Recreate VMs from the orphaned disks on a volume.
+    /// Recreate VMs from the unused disks on a volume.
     Recover(scan::Args),
     /// Manage trust in other clusters.
     #[command(subcommand)]

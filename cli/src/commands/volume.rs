@@ -83,7 +83,7 @@ Examples:
         /// The paired cluster, or its ID if the pairing has ended.
         #[arg(long, value_name = "REMOTE")]
         with: String,
-        /// Do not ask the other cluster. Its files then count as orphans, so use this only if it is
+        /// Do not ask the other cluster. Its files then count as unused, so use this only if it is
         /// permanently gone.
         #[arg(long)]
         force: bool,
@@ -108,7 +108,7 @@ Examples:
         #[arg(long)]
         orphans: bool,
     },
-    /// Retain an orphaned file, or an existing RBD image or file on a share, for use with
+    /// Retain an unused file, or an existing RBD image or file on a share, for use with
     /// `vm create --disk VOLUME:existing:FILE`.
     #[command(name = "retain", alias = "adopt")]
     Adopt {

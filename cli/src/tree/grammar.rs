@@ -17,7 +17,7 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 ];
 
 /// Renamed options: the end of the command's path (empty for any command), the former name and the current one.
-pub(super) const RENAMED: [(&str, &str, &str); 10] = [
+pub(super) const RENAMED: [(&str, &str, &str); 11] = [
     ("", "as", "new-name"),
     ("", "ca", "ca-file"),
     ("", "directory", "dir"),
@@ -28,6 +28,7 @@ pub(super) const RENAMED: [(&str, &str, &str); 10] = [
     ("vm backup", "to", "to-dir"),
     ("vm restore", "volume", "to-volume"),
     ("vm shutdown", "force", "force-after-timeout"),
+    ("volume files", "orphans", "unused"),
 ];
 
 /// Applies the grammar to a command and to all commands below it.

@@ -121,7 +121,7 @@ messages! {
     PreparationFromFileFailed(name, why)
         "a disk of {name} cannot be created or grown: {why}. Start the VM on a node that has its image file, or fix the cause and run: clusterctl vm prepare {name}"
     DiskMayHaveMoved(name)
-        "a disk of {name} had no file in the state from which the cluster was recovered, but may have been written and moved since; look for it with `clusterctl volume files VOLUME --orphans`. To create a new file instead, run: clusterctl vm prepare {name}"
+        "a disk of {name} had no file in the state from which the cluster was recovered, but may have been written and moved since; look for it with `clusterctl volume files VOLUME --unused`. To create a new file instead, run: clusterctl vm prepare {name}"
     PreparationAwaitsMove(name) "{name} is being moved"
     PreparationAwaitsSnapshots(name) "the deleted snapshots of {name} are being removed"
 

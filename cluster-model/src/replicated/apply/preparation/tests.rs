@@ -198,7 +198,7 @@ fn disks_from_before_a_recovery_or_upgrade_wait_for_a_request() {
     let (mut recovered, vm) = stopped(1);
     recover(&mut recovered, vm, None);
     grow(&mut recovered, vm, 2 << 20);
-    assert!(obstacle(&recovered, vm).contains("--orphans"));
+    assert!(obstacle(&recovered, vm).contains("--unused"));
     let mut upgraded = World::new(1, 1_024);
     upgraded.state.level = 3;
     let old = upgraded.create_stopped("db", disk("db"));
