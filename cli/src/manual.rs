@@ -222,6 +222,25 @@ fn every_example_in_the_manual_and_the_help_parses() {
     );
 }
 
+/// A sentence may omit a command's arguments or use placeholders, so only the names are checked.
+#[test]
+fn every_command_in_a_sentence_exists() {
+    let (mut problems, mut count) = (Vec::new(), 0);
+    for (page, text) in handwritten_pages() {
+        let text = text.replace("sudo ", "").replace("$(", "`");
+        for rest in text.split("`clusterctl ").skip(1) {
+            let arguments = rest.split(['`', ')', '\n']).next().unwrap();
+            let parsed = Args::try_parse_from(words(&format!("clusterctl {arguments}")));
+            let unknown = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument];
+            if parsed.is_err_and(|error| unknown.contains(&error.kind())) {
+                problems.push(format!("{}: {arguments}", page.display()));
+            }
+            count += 1;
+        }
+    }
+    assert!(count > 50 && problems.is_empty(), "{problems:#?}");
+}
+
 fn option_row(arg: &Arg) -> String {
     let value = arg.get_value_names().and_then(<[_]>::first);
     let value = value.filter(|_| arg.get_action().takes_values());
@@ -247,7 +266,12 @@ fn option_row(arg: &Arg) -> String {
     // The reference must not depend on the user who generates it.
     let own = std::env::temp_dir().join(format!("baton-dev-{}", nix::unistd::getuid()));
     let text = text.replace(&own.display().to_string(), "/tmp/baton-dev-UID");
-    format!("| `{}` | {text} |\n", name.join(" "))
+    let separator = if arg.is_require_equals_set() {
+        "="
+    } else {
+        " "
+    };
+    format!("| `{}` | {text} |\n", name.join(separator))
 }
 
 fn reference() -> String {
