@@ -79,7 +79,11 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
         let validated = cluster.ctl(&["cluster", "validate"]).await?;
         ensure!(validated.out.contains("skipped: level"), "{validated:?}");
     }
+    if old_level < 5 {
+        cluster.refuses("node cordon n1", "E-LEVEL").await?;
+    }
     cluster.does("-y cluster upgrade finalize").await?;
+    cluster.does("node cordon n1").await?;
     ensure!(level(&cluster).await? == cluster_model::LEVELS.newest);
 
     // The old monitors are still running at the new level.

@@ -77,7 +77,7 @@ async fn grown_vm_migrates_with_its_limits() -> anyhow::Result<()> {
     }
     let setup = Setup {
         relay: true,
-        ..Setup::new(2, Leases::Standard)
+        ..Setup::new(2, Leases::Short)
     };
     let (cluster, folder) = (cluster(setup).await?, tempfile::tempdir()?);
     boot(&cluster, &format!("{GROWABLE} --numa-nodes 2 --tag team")).await?;
@@ -126,7 +126,7 @@ async fn vm_with_every_slot_used_migrates_resumes_and_fails_over() -> anyhow::Re
     let setup = Setup {
         relay: true,
         memory_mib: 8_192,
-        ..Setup::new(3, Leases::Standard)
+        ..Setup::new(3, Leases::Short)
     };
     let mut cluster = cluster(setup).await?;
     boot(&cluster, GROWABLE).await?;
@@ -173,7 +173,7 @@ async fn grown_vm_uses_post_copy_and_reboots() -> anyhow::Result<()> {
     }
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Standard)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     boot(&cluster, &GROWABLE.replace("bios", "uefi")).await?;
@@ -208,7 +208,7 @@ async fn grown_vm_moves_between_clusters() -> anyhow::Result<()> {
     if !worker_or_skip("grown_vm_moves_between_clusters") {
         return Ok(());
     }
-    let pair = Pair::start(Setup::new(1, Leases::Standard), "").await?;
+    let pair = Pair::start(Setup::new(1, Leases::Short), "").await?;
     let outcome = async {
         pair.0[0].import_worker().await?;
         boot(&pair.0[0], GROWABLE).await?;
@@ -235,7 +235,7 @@ async fn failover_reserve_and_memory_pressure_stop_growth() -> anyhow::Result<()
     let setup = Setup {
         relay: true,
         memory_mib: 1_024,
-        ..Setup::new(2, Leases::Standard)
+        ..Setup::new(2, Leases::Short)
     };
     let (cluster, folder) = (cluster(setup).await?, tempfile::tempdir()?);
     boot(&cluster, GROWABLE).await?;
@@ -299,7 +299,7 @@ async fn vm_in_huge_pages_grows_and_migrates() -> anyhow::Result<()> {
     }
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Standard)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     boot(&cluster, &format!("{GROWABLE} --huge-pages 2MiB")).await?;

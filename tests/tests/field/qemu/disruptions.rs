@@ -27,7 +27,7 @@ fn loaded_guest_survives_disruptions() -> anyhow::Result<()> {
 async fn scenario() -> anyhow::Result<()> {
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Standard)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     cluster

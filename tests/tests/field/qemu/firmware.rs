@@ -28,7 +28,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
     if !tests::all_or_skip("secure_boot") || !worker_or_skip("secure_boot") {
         return Ok(());
     }
-    let mut cluster = cluster(Setup::new(3, Leases::Standard)).await?;
+    let mut cluster = cluster(Setup::new(3, Leases::Short)).await?;
     boot(&cluster, "--os windows-11 --cpu 1 --memory 512").await?;
     ensure!(cluster.shell(VM, "worker secure-boot").await? == "1");
     let first: u64 = cluster.shell(VM, "worker tpm").await?.parse()?;
@@ -65,7 +65,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
 #[ignore = "boots four times: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn boots_from_cd_any_bus_and_custom_firmware() -> anyhow::Result<()> {
-    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
+    let cluster = cluster(Setup::new(3, Leases::Short)).await?;
     cluster
         .does(&format!(
             "image import {} --name cd",

@@ -59,7 +59,7 @@ async fn a_silent_agent_restarts_the_vm_unless_it_is_paused() -> anyhow::Result<
     if !worker_or_skip("a_silent_agent") {
         return Ok(());
     }
-    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
+    let cluster = cluster(Setup::new(3, Leases::Short)).await?;
     boot(&cluster, "--firmware bios --memory 256 --agent-timeout 30s").await?;
     let answers = async || Ok(cluster.vm(VM).await?.agent.then_some(()));
     wait_until("the agent", answers).await?;

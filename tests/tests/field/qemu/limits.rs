@@ -100,7 +100,7 @@ fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
 fn limits_apply_to_added_devices_and_after_a_failover() -> anyhow::Result<()> {
     in_lab(
         "qemu_limits_failover",
-        Setup::new(3, Leases::Standard),
+        Setup::new(3, Leases::Short),
         async |mut cluster| {
             boot(&cluster, "--firmware bios --memory 256").await?;
             let devices = "--add-disk vol-a:8MiB,read-iops=20 --add-nic lan,rate=256KiB/s";
@@ -138,7 +138,7 @@ async fn asks_for_a_boot_file(server: &UdpSocket) -> anyhow::Result<()> {
 fn diskless_and_installed_vms_boot_from_the_network() -> anyhow::Result<()> {
     in_lab(
         "qemu_network_boot",
-        Setup::new(3, Leases::Standard),
+        Setup::new(3, Leases::Short),
         async |cluster| {
             for options in [
                 "--firmware bios --network-boot last",

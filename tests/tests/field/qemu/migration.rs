@@ -21,7 +21,7 @@ async fn booted(test: &str) -> anyhow::Result<Option<TestCluster>> {
     }
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Standard)
+        ..Setup::new(3, Leases::Short)
     })
     .await?;
     boot(&cluster, "--firmware bios --memory 256").await?;
@@ -206,7 +206,7 @@ async fn writing(writer: Writer) -> anyhow::Result<TestCluster> {
     let (cluster, folder) = (
         cluster(Setup {
             relay: true,
-            ..Setup::new(3, Leases::Standard)
+            ..Setup::new(3, Leases::Short)
         })
         .await?,
         tempfile::tempdir()?,
@@ -283,7 +283,7 @@ async fn a_guest_that_reboots_at_the_switchover_is_not_restarted() -> anyhow::Re
         return Ok(());
     }
     let (cluster, folder) = (
-        TestCluster::start(Setup::new(3, Leases::Standard)).await?,
+        TestCluster::start(Setup::new(3, Leases::Short)).await?,
         tempfile::tempdir()?,
     );
     let (once, often) = ("cmp dword ptr [0x8000], 20", "test dword ptr [0x8000], 15");

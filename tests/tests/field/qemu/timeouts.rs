@@ -46,7 +46,7 @@ async fn a_slow_guest_gets_time_to_freeze_and_to_shut_down() -> anyhow::Result<(
     if !worker_or_skip("a_slow_guest") {
         return Ok(());
     }
-    let cluster = cluster(Setup::new(3, Leases::Standard)).await?;
+    let cluster = cluster(Setup::new(3, Leases::Short)).await?;
     boot(&cluster, "--firmware bios --memory 256").await?;
     let slow_agent = "printf '#!/bin/sh\\n[ $1 = thaw ] || sleep 20' >/hook; chmod +x /hook; \
         while killall qemu-ga; do sleep 1; done; \

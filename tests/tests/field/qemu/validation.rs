@@ -86,7 +86,7 @@ async fn cleaned_up(cluster: &TestCluster, count: usize) -> anyhow::Result<()> {
 async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
     let Some(cluster) = start(
         "concurrent_validations_spare_other_vms",
-        Setup::new(3, Leases::Standard),
+        Setup::new(3, Leases::Short),
     )
     .await?
     else {
@@ -152,7 +152,7 @@ async fn concurrent_validations_spare_other_vms() -> anyhow::Result<()> {
 async fn interrupted_validation_is_cleaned_up() -> anyhow::Result<()> {
     let Some(mut cluster) = start(
         "interrupted_validation_is_cleaned_up",
-        Setup::new(3, Leases::Standard),
+        Setup::new(3, Leases::Short),
     )
     .await?
     else {
@@ -210,8 +210,7 @@ async fn validation_detects_injected_faults() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long qemu"]
 async fn validation_reports_what_it_skips() -> anyhow::Result<()> {
-    let Some(mut cluster) = start("a_validation_says", Setup::new(2, Leases::Standard)).await?
-    else {
+    let Some(mut cluster) = start("a_validation_says", Setup::new(2, Leases::Short)).await? else {
         return Ok(());
     };
     let server = cluster.local.nodes[0].address.to_string();
