@@ -19,10 +19,10 @@ pub fn converge(change: &mut Change<'_>, path: &str) -> Result<Value> {
         start(client, path)?
     } else {
         client
-                .wait(path, |vm| {
-                    Ok((vm["preparing"] != "").then(|| progress(vm, "its disks")))
-                })?
-                .json
+            .wait(path, |vm| {
+                Ok((vm["preparing"] != "").then(|| progress(vm, "its disks")))
+            })?
+            .json
     };
     if planned["running"] == true && planned["allow_restart"] == true && !vm["next"].is_null() {
         stop(client, path)?;
