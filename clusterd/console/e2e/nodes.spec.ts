@@ -39,6 +39,10 @@ test("a node is cordoned and returned to service", async ({ admin: page, cluster
   await submit(page, "Cordon");
   expect(await cluster.ctl("node", "list")).toContain("cordoned");
 
+  await page.setViewportSize({ width: 1200, height: 800 });
+  await page.goto("/#/nodes");
+  const row = page.getByRole("row", { name: /^n2/ });
+  await expect(row.getByRole("button", { name: "Uncordon" })).toBeInViewport({ ratio: 0.99 });
   await openDialog(page, "Uncordon");
   await submit(page, "Uncordon");
   await cluster.untilUp("n2");
