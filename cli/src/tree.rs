@@ -116,6 +116,7 @@ fn rows() -> Vec<Row> {
         command("status", async |c: &Context, ()| cluster::status(c).await,
             "Show the cluster's status (same as `cluster status`)"),
         command("drain", node::drain, "Move all VMs off one or more nodes (same as `node drain`)"),
+        command("cordon", node::cordon::run, "Keep further VMs off a node (same as `node cordon`)"),
         command("uncordon", node::uncordon, "Allow a node to run VMs again (same as `node uncordon`)"),
         command("migrate", vm::migrate, "Live-migrate a VM to another node (same as `vm migrate`)"),
 

@@ -51,9 +51,9 @@ pub(crate) mod stop;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use proto::admin::{VmStartRequest, VmState, Wish};
+use proto::admin::{VmStartRequest, Wish};
 
-use self::outcome::await_and_print;
+use self::outcome::await_start;
 pub(super) use self::query::list;
 use crate::Context;
 use crate::client::CliError;
@@ -286,11 +286,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .vm_start(VmStartRequest {
                     change: c.change(),
                     name: name.clone(),
-                    node: on,
+                    node: on.clone(),
                     skip_admission,
                 })
                 .await?;
-            await_and_print(c, &mut connection, &name, VmState::Running).await
+            await_start(c, &mut connection, &name, &on).await
         }
         Command::Stop { name, force } => stop::run(c, &name, force).await,
         Command::Delete { name, keep_disks } => delete::run(c, &name, keep_disks, false).await,

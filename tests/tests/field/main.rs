@@ -3,6 +3,7 @@
 //!
 //! The tests use `clusterctl` as an administrator does, and check its exit codes and messages.
 
+mod advice;
 mod audit;
 mod backed_disks;
 mod backup_encryption;

@@ -6,14 +6,14 @@ use cluster_model::VolumeKind;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, NodeListRequest,
-    OnEnd, OnIsolation, SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmStartRequest, VmState,
+    OnEnd, OnIsolation, SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmStartRequest,
     VolumeListRequest,
 };
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, random_mac};
 use super::disk_files;
-use super::outcome::await_and_print;
+use super::outcome::await_start;
 use super::scheduling::SchedulingArgs;
 use super::sizes::{parse_mib, parse_mib_u32};
 use crate::Context;
@@ -401,7 +401,7 @@ pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
 }
 
 /// Refuses a mistyped node before an image is uploaded or the VM exists.
-async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
+pub(super) async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
     let name = text.strip_prefix("node/").unwrap_or(text);
     let reply = connection.api.node_list(NodeListRequest {}).await?;
     if reply.get_ref().nodes.iter().any(|node| node.name == name) {
@@ -481,7 +481,8 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
         };
         connection.api.vm_start(request).await?;
     }
-    await_and_print(c, &mut connection, &args.name, VmState::Running).await
+    let preferred = args.on.as_deref().unwrap_or_default();
+    await_start(c, &mut connection, &args.name, preferred).await
 }
 
 // Public paths of earlier releases.

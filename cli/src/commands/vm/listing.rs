@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use cluster_model::VolumeKind;
 use proto::admin::{VmBackupView, VmState, VmView, VolumeListRequest};
 
+use super::create::require_node;
 use super::query::list;
 use crate::Context;
 use crate::client::{self, CliError, Connection};
@@ -60,6 +61,11 @@ type LastBackups = BTreeMap<(String, String), u64>;
 
 pub(crate) async fn run(c: &Context, args: ListArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    for node in &args.node {
+        if let Err(CliError::Refused { message, .. }) = require_node(&mut connection, node).await {
+            eprintln!("warning: {message}");
+        }
+    }
     let mut vms = list(&mut connection, "").await?;
     vms.retain(|vm| args.selects(vm));
     if c.output == Format::Json {

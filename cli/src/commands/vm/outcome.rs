@@ -44,3 +44,25 @@ pub(super) async fn await_and_print(
     }
     Ok(ExitCode::SUCCESS)
 }
+
+/// Like [`await_and_print`] for a VM that starts. Warns if it does not run on `preferred`, unless that is empty.
+pub(super) async fn await_start(
+    c: &Context,
+    connection: &mut Connection,
+    name: &str,
+    preferred: &str,
+) -> Result<ExitCode, CliError> {
+    let exit = await_and_print(c, connection, name, VmState::Running).await?;
+    let preferred = preferred.strip_prefix("node/").unwrap_or(preferred);
+    let is_checked = !preferred.is_empty() && !c.no_wait && c.output == Format::Table;
+    if is_checked
+        && find(connection, name)
+            .await
+            .is_ok_and(|vm| vm.node != preferred)
+    {
+        eprintln!(
+            "warning: {name} did not start on {preferred}; try: clusterctl migrate {name} --to {preferred}"
+        );
+    }
+    Ok(exit)
+}

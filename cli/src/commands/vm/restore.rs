@@ -134,11 +134,14 @@ async fn start(
     connection: &mut Connection,
     request: VmRestoreRequest,
 ) -> Result<OperationView, CliError> {
-    let started = connection
-        .operations
-        .vm_restore(request)
-        .await?
-        .into_inner();
+    let reply = connection.operations.vm_restore(request).await;
+    let mut reply = reply.map_err(CliError::from);
+    if let Err(CliError::Refused { message, .. }) = &mut reply
+        && message.ends_with("already exists; choose another name")
+    {
+        message.push_str(" with --name, or replace its disks with --in-place");
+    }
+    let started = reply?.into_inner();
     operations::print_warnings(&started);
     Ok(started)
 }

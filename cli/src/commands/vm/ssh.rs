@@ -44,6 +44,11 @@ pub(crate) async fn run(c: &Context, args: SshArgs) -> Result<ExitCode, CliError
     };
     let (deadline, mut has_waited) = (Instant::now() + timeout, false);
     let mut vm = find(&mut connection, name).await?;
+    if let Some(Boot::SelfCheck(_)) = vm.spec.as_ref().and_then(|spec| spec.boot.as_ref()) {
+        return Err(CliError::Local(format!(
+            "{name} runs the test guest, which has no SSH server; to see its output: clusterctl vm console {name}"
+        )));
+    }
     let forwarded = forwarded_address(&mut connection, &vm).await;
     let address = loop {
         if vm.desired != "running" {
