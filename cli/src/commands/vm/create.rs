@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use cluster_model::VolumeKind;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
-    Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, NodeListRequest,
-    OnEnd, OnIsolation, SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmStartRequest,
-    VolumeListRequest,
+    Bus, DiskBoot, DiskSpec, Firmware, HotGuest, ImageKind, LinuxBoot, NicSpec, OnEnd, OnIsolation,
+    SelfCheckBoot, Transport, VmCreateRequest, VmSpec, VmStartRequest, VolumeListRequest,
 };
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, random_mac};
 use super::disk_files;
 use super::outcome::await_start;
+use super::query::require_node;
 use super::scheduling::SchedulingArgs;
 use super::sizes::{parse_mib, parse_mib_u32};
 use crate::Context;
@@ -398,19 +398,6 @@ pub(super) fn on_isolation(word: &str) -> Result<OnIsolation, ValueError> {
 /// Parses `--on-reboot` and `--on-crash`.
 pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
     OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
-}
-
-/// Refuses a mistyped node before an image is uploaded or the VM exists.
-pub(super) async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
-    let name = text.strip_prefix("node/").unwrap_or(text);
-    let reply = connection.api.node_list(NodeListRequest {}).await?;
-    if reply.get_ref().nodes.iter().any(|node| node.name == name) {
-        return Ok(());
-    }
-    Err(CliError::Refused {
-        code: "E-NOTFOUND".into(),
-        message: format!("there is no node {name}; try: clusterctl node list"),
-    })
 }
 
 /// Describes a new VM. A user who did not ask for the test guest learns how to get another one.

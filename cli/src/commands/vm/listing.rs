@@ -7,8 +7,7 @@ use clap::ValueEnum;
 use cluster_model::VolumeKind;
 use proto::admin::{VmBackupView, VmState, VmView, VolumeListRequest};
 
-use super::create::require_node;
-use super::query::list;
+use super::query::{list, require_node};
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 use crate::commands::backup::list_volume;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proto::admin::{VmListRequest, VmState, VmView};
+use proto::admin::{NodeListRequest, VmListRequest, VmState, VmView};
 
 use crate::client::{CliError, Connection};
 
@@ -97,4 +97,17 @@ pub(super) async fn watch(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Fails unless the node exists.
+pub(super) async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
+    let name = text.strip_prefix("node/").unwrap_or(text);
+    let reply = connection.api.node_list(NodeListRequest {}).await?;
+    if reply.get_ref().nodes.iter().any(|node| node.name == name) {
+        return Ok(());
+    }
+    Err(CliError::Refused {
+        code: "E-NOTFOUND".into(),
+        message: format!("there is no node {name}; try: clusterctl node list"),
+    })
 }
