@@ -233,7 +233,7 @@ impl Block {
                  is_repeated,
                  block,
              }| {
-                let value = if is_repeated {
+                let value = if *is_repeated {
                     elements(&state[name])
                         .iter()
                         .map(|it| block.conform(it))
