@@ -25,13 +25,14 @@ pub fn committed(world: &mut World, before: &ClusterState, command: &Command) {
                 .vms
                 .get(vm)
                 .is_some_and(|vm| vm.ownership.owner.is_none());
-            let violated = rules::violations(&truth.state)
-                .into_iter()
-                .find(|violation| {
-                    !violation.soft
-                        && violation.effect != RuleEffect::Affinity
-                        && violation.vms.iter().any(|(other, _)| other == vm)
-                });
+            // A queued migration reserves nothing, and the rules are checked again when it starts.
+            let mut state = ClusterState::clone(&truth.state);
+            state.migrations.retain(|_, it| it.is_active());
+            let violated = rules::violations(&state).into_iter().find(|violation| {
+                !violation.soft
+                    && violation.effect != RuleEffect::Affinity
+                    && violation.vms.iter().any(|(other, _)| other == vm)
+            });
             world.counts.promises_kept += u64::from(truth.promised_restarts.remove(vm));
             if let Some(violation) = violated.filter(|_| was_waiting) {
                 world.violate("starts obey hard rules", format!("{violation:?}"));

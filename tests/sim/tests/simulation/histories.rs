@@ -31,6 +31,13 @@ fn drained_node_that_lags_keeps_a_newer_monitor() {
 }
 
 #[test]
+fn failover_may_take_the_destination_of_a_queued_migration() {
+    let mut world = World::of(7_156_620_462, None, false);
+    world.run_caught();
+    assert_eq!(world.violation, None);
+}
+
+#[test]
 fn seed_determines_the_history() {
     let timeline = |seed| {
         let mut world = World::new(seed, None, true);
