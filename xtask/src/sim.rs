@@ -27,7 +27,8 @@ pub fn run(tests: bool, mut args: Vec<String>) -> anyhow::Result<()> {
 
 /// Runs the full comparison of the planners with a brute-force search.
 pub fn oracle() -> anyhow::Result<()> {
-    build::run(cargo("test", "cluster-model").args(["--lib", "--", "--ignored", "oracle::"]))
+    let tests = ["--lib", "--", "--include-ignored", "oracle::"];
+    build::run(cargo("test", "cluster-model").args(tests))
 }
 
 /// Selects a single package, because this profile shares no artifacts with the workspace's build.
