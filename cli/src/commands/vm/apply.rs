@@ -168,7 +168,7 @@ fn cloud_init_warning(reply: &VmApplyReply) -> Option<String> {
     (before != after && before.generation() == after.generation()).then(|| {
         format!(
             "a guest that has booted ignores changed cloud-init data; to apply it at the next start, \
-             with new SSH host keys: clusterctl vm set {} --rerun-cloud-init",
+             which repeats the first-boot scripts and replaces the SSH host keys: clusterctl vm set {} --rerun-cloud-init",
             vm.name
         )
     })
