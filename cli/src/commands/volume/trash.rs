@@ -16,9 +16,9 @@ pub(crate) enum Command {
         volume: Option<String>,
     },
     /// Recreate a deleted VM with its disks, undo a restore in place, or retain one file for another VM.
-    #[command(
-        override_usage = "clusterctl volume trash restore [OPTIONS] <--vm NAME | VOLUME FILE>"
-    )]
+    #[command(override_usage = "\
+clusterctl volume trash restore [OPTIONS] --vm NAME
+       clusterctl volume trash restore [OPTIONS] VOLUME FILE")]
     #[command(after_help = "\
 Examples:
   clusterctl volume trash restore --vm web
