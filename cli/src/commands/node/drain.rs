@@ -116,7 +116,7 @@ pub struct UncordonArgs {
     /// The name, in `uncordon node NAME`.
     #[arg(hide = true)]
     name: Option<String>,
-    /// Also migrate back the VMs that the node's last drain moved away, in the background.
+    /// Also migrate back the VMs that were drained from the node or asked to start on it, in the background.
     #[arg(long)]
     failback: bool,
 }
