@@ -196,7 +196,7 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn linked_disk_survives_the_trash_and_is_flattened_by_a_live_move() -> anyhow::Result<()> {
     let Some(site) = Site::start("backed_disks", Setup::default()).await? else {
         return Ok(());

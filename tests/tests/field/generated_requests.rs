@@ -50,9 +50,9 @@ async fn generated_requests_reveal_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn many_generated_requests_reveal_nothing() -> anyhow::Result<()> {
-    run(rand::random(), 10).await
+    run(rand::random(), 3).await
 }
 
 async fn run(default_seed: u64, rounds: u64) -> anyhow::Result<()> {

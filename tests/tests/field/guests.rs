@@ -135,7 +135,7 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         clocks: true,
@@ -162,7 +162,7 @@ async fn host_clock_skew_does_not_shift_guest_time() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
@@ -184,7 +184,7 @@ async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;

@@ -31,7 +31,7 @@ async fn wait_recorded(cluster: &TestCluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn hosts_change_their_addresses() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     // The next subnets are free, because this is the test's only cluster and has no relay.
@@ -75,7 +75,7 @@ async fn hosts_change_their_addresses() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn host_and_node_change_their_names() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(2, Leases::Short)).await?;
     let directory = tempfile::tempdir()?;

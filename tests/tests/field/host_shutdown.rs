@@ -64,7 +64,7 @@ async fn pinned_vms_stop_and_start_with_their_host() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn learner_handles_only_its_own_shutdown() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(2, Leases::Short)).await?;
     wipe_and_rejoin(&mut cluster, "n2", "learner").await?;

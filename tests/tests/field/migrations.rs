@@ -183,7 +183,7 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         memory_mib: 4096,

@@ -65,7 +65,7 @@ async fn wait_event(cluster: &TestCluster, kind: &str, count: usize) -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn post_copy_loses_memory_only_with_its_source() -> anyhow::Result<()> {
     let test = "post_copy_loses_memory_only_with_its_source";
     if !can_wait_for_pages(test) {

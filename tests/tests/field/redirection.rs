@@ -24,7 +24,7 @@ pub(super) async fn wait_events(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn redirected_io_keeps_vms_running() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup {
         relay: true,

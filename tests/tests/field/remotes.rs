@@ -281,7 +281,7 @@ async fn shared_volume_separates_the_clusters() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn balance_and_drain_work_across_clusters() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, west] = &pair.0;

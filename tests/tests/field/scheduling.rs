@@ -194,7 +194,7 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
     let cluster = start_cluster(Setup {
         relay: true,
@@ -231,7 +231,7 @@ async fn rolling_maintenance_stops_at_a_failure() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
     let cluster = start_cluster(Setup {
         relay: true,

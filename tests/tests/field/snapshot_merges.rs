@@ -163,7 +163,7 @@ async fn deleted_snapshots_are_merged_on_nfs() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn snapshots_are_merged_in_a_remote_directory() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;

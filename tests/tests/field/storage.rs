@@ -14,7 +14,7 @@ use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use super::{Gigabit, SmallTmpfs, alert, alerts, check_disk, files, signal_nfs, status};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let mut number = 0;
@@ -56,7 +56,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
@@ -99,7 +99,7 @@ async fn hung_storage_alerts_without_failover() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let names = ["vm-a", "vm-b", "vm-c"];
@@ -136,7 +136,7 @@ async fn vms_wait_for_storage_after_a_power_cut() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());
@@ -203,7 +203,7 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());

@@ -128,7 +128,7 @@ async fn storage_migration_leaves_one_copy() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let folder = tempfile::tempdir()?;
@@ -173,7 +173,7 @@ async fn snapshots_follow_a_live_storage_move() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
     let folder = tempfile::tempdir()?;

@@ -250,7 +250,7 @@ async fn clone_takes_new_cloud_init_data_and_tags() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn schedule_keeps_its_newest_snapshot_and_the_users() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     cluster

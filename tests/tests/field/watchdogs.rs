@@ -113,7 +113,7 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long tier: cargo xtask field"]
+#[ignore = "long tier: .ci/long field"]
 async fn watchdog_ignores_other_nodes_directories() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let watchdog = folder.path().join("watchdog");
