@@ -7,7 +7,9 @@ mod grpc;
 mod rest;
 mod values;
 
+use std::fs::Permissions;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, ensure};
 use cluster_model::Role;
@@ -64,8 +66,11 @@ async fn run(default_seed: u64, rounds: u64) -> anyhow::Result<()> {
 }
 
 async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
+    let programs = mock_guestfish()?;
+    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH")?);
     let cluster = TestCluster::start(Setup {
         memory_mib: 512,
+        environment: [("PATH".into(), path)].into(),
         ..Setup::nodes(2)
     })
     .await?;
@@ -143,6 +148,18 @@ async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
         ensure!(line.is_none(), "a secret is in {place}: {line:?}");
     }
     Ok(())
+}
+
+/// Returns a directory with a `guestfish` that finds no file system. The real one would boot a VM for each opened
+/// backup to find the same, and starve other tests.
+fn mock_guestfish() -> anyhow::Result<tempfile::TempDir> {
+    let folder = tempfile::tempdir()?;
+    let program = folder.path().join("guestfish");
+    std::fs::write(&program, "#!/bin/sh\nexec sed -un 's/^echo //p'\n")?;
+    for path in [folder.path(), &program] {
+        std::fs::set_permissions(path, Permissions::from_mode(0o755))?;
+    }
+    Ok(folder)
 }
 
 fn check(caller: &Caller, exchange: &Exchange, secrets: &[String]) -> anyhow::Result<()> {
