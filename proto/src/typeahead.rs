@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::admin::VmConsoleOutput;
+use crate::admin::{VmConsoleOutput, VmView};
 
 /// The limit on unacknowledged bytes, which is the size of the monitor's buffer.
 const IN_FLIGHT_MAX: usize = 4096;
@@ -93,6 +93,30 @@ impl Typeahead {
     }
 }
 
+/// A VM before and after its console was opened. If it moved in between, the console may belong to either monitor.
+#[derive(Debug)]
+pub struct Attachment {
+    /// The VM before the call.
+    pub before: VmView,
+    /// The VM after the call's response.
+    pub after: VmView,
+}
+
+impl Attachment {
+    /// Whether both consoles certainly belong to one monitor. In doubt, repeating output is better than omitting it.
+    pub fn shares_monitor_with(&self, previous: &Attachment) -> bool {
+        let (first, last) = (&previous.before, &self.after);
+        // A snapshot changes the token but keeps the process, whose ID is 0 until its node reports it.
+        let same_process = (&first.node, first.monitor_pid) == (&last.node, last.monitor_pid);
+        first.token == last.token || (same_process && last.monitor_pid != 0)
+    }
+
+    /// Whether the guest has kept running since the previous console was opened.
+    pub fn shares_boot_with(&self, previous: &Attachment) -> bool {
+        self.after.token == previous.after.token || self.after.cause == "live migration"
+    }
+}
+
 /// The part of `output` that was not shown yet. `shown` counts the bytes shown from this monitor.
 pub fn fresh<'o>(shown: &mut u64, output: &'o VmConsoleOutput) -> &'o [u8] {
     // A monitor that does not count has no positions either.
@@ -113,6 +137,31 @@ mod tests {
         VmConsoleOutput {
             taken,
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn another_monitor_is_never_taken_for_the_previous_one() {
+        let view = |(node, token, monitor_pid): (&str, _, _)| VmView {
+            node: node.into(),
+            token,
+            monitor_pid,
+            ..VmView::default()
+        };
+        let attachment = |before, after| Attachment {
+            before: view(before),
+            after: view(after),
+        };
+        for (before, after, now, expected) in [
+            // The VM moved while the previous console was opening.
+            (("n1", 1, 7), ("n2", 2, 8), ("n2", 2, 8), false),
+            // It moved away and back, and neither monitor was reported yet.
+            (("n1", 1, 0), ("n1", 1, 0), ("n1", 3, 0), false),
+            (("n1", 1, 0), ("n1", 1, 0), ("n1", 1, 7), true),
+            (("n1", 1, 7), ("n1", 1, 7), ("n1", 2, 7), true),
+        ] {
+            let same = attachment(now, now).shares_monitor_with(&attachment(before, after));
+            assert_eq!(same, expected, "{before:?}, {after:?}, {now:?}");
         }
     }
 

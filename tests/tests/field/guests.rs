@@ -186,7 +186,7 @@ async fn missing_kernel_holds_the_vm() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long field"]
 async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
-    let cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let folder = tempfile::tempdir()?;
     let kernel = tiny::echo(folder.path())?.display().to_string();
     let create = ["vm", "create", "echo", "--kernel", &kernel];
@@ -194,34 +194,39 @@ async fn console_input_arrives_once_across_migrations() -> anyhow::Result<()> {
     let mut console = cluster.ctl_open(&["vm", "console", "echo"])?;
     let mut keys = console.stdin.take().context("an input")?;
     let mut screen = console.stdout.take().context("an output")?;
-    let output = Cell::new(false);
-    let moving = async {
-        let mut moves = 0;
-        while !output.get() || moves < 3 {
+    let mut number = 0;
+    let mut echo = async || {
+        number += 1;
+        // More than the console and the serial port can buffer.
+        let text = format!("{number:05} ").repeat(1_000);
+        keys.write_all(text.as_bytes()).await?;
+        let mut printed = vec![0; text.len()];
+        tokio::time::timeout(PATIENCE, screen.read_exact(&mut printed))
+            .await
+            .with_context(|| format!("nothing more of text {number}"))??;
+        let printed = String::from_utf8_lossy(&printed);
+        ensure!(printed == text, "`{text}` came as `{printed}`");
+        Ok(())
+    };
+    for _ in 0..8 {
+        // Output stays in its monitor, so the client must reach each one before the VM moves on.
+        echo().await?;
+        let has_moved = Cell::new(false);
+        let moving = async {
             let home = cluster.vm("echo").await?.node;
-            let to = ["n1", "n2", "n3"].into_iter().find(|node| *node != home);
-            cluster.migrate("echo", to.context("another node")?).await?;
-            moves += 1;
-        }
-        anyhow::Ok(moves)
-    };
-    let talking = async {
-        for number in 0..8 {
-            // More than the console and the serial port can buffer.
-            let text: String = (0..1_000).map(|_| format!("{number:05} ")).collect();
-            keys.write_all(text.as_bytes()).await?;
-            let mut printed = vec![0; text.len()];
-            tokio::time::timeout(PATIENCE, screen.read_exact(&mut printed))
-                .await
-                .with_context(|| format!("nothing more of text {number}"))??;
-            let printed = String::from_utf8_lossy(&printed);
-            ensure!(printed == text, "`{text}` came as `{printed}`");
-        }
-        output.set(true);
-        anyhow::Ok(())
-    };
-    // A failure of either future cancels the other.
-    let (moves, ()) = tokio::try_join!(moving, talking)?;
-    println!("{moves} moves");
-    Ok(())
+            let to = if home == "n1" { "n2" } else { "n1" };
+            let end = cluster.migrate("echo", to).await?;
+            ensure!(cluster.vm("echo").await?.node == to, "{}", end.reason);
+            has_moved.set(true);
+            Ok(())
+        };
+        let talking = async {
+            while !has_moved.get() {
+                echo().await?;
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(moving, talking)?;
+    }
+    echo().await
 }

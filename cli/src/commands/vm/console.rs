@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use proto::admin::{VmConsoleInput, VmConsoleOutput, VmListRequest, VmView};
-use proto::typeahead::{Typeahead, fresh};
+use proto::typeahead::{Attachment, Typeahead, fresh};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,8 +18,6 @@ use crate::client::{CliError, Connection};
 const CONSOLE_QUEUE: usize = 256;
 /// Ctrl-] leaves the console, as in telnet and virsh.
 const CONSOLE_ESCAPE: u8 = 0x1d;
-/// The `VmView.cause` of an ownership change that did not restart the guest.
-const LIVE_MIGRATION: &str = "live migration";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest wait for a VM to finish migrating or failing over.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,8 +91,13 @@ enum SessionEnd {
 
 pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    // If both fail, the console's error is the more useful one.
+    let before = fetch_vm(&mut connection, &name).await;
     let mut session = Session::open(&mut connection, &name).await?;
-    let mut seen = fetch_vm(&mut connection, &name).await?;
+    let mut seen = Attachment {
+        before: before?,
+        after: fetch_vm(&mut connection, &name).await?,
+    };
     eprintln!("console of {name}; press Ctrl-] to disconnect");
     let raw = RawTerminal::enter();
     let mut input = Input {
@@ -110,21 +113,20 @@ pub(super) async fn run(c: &Context, name: String) -> Result<ExitCode, CliError>
         }
         match follow(c, &name, &mut input).await {
             Ok(Reconnection::Connected(found)) => {
-                let (new, vm) = *found;
-                let same = (&vm.node, vm.monitor_pid) == (&seen.node, seen.monitor_pid);
+                let (new, now) = *found;
+                let same = now.shares_monitor_with(&seen);
                 let shown = if same { session.shown } else { 0 };
                 session = Session { shown, ..new };
-                if vm.node != seen.node {
-                    eprint!("\r\n[{name} runs on {} now]\r\n", vm.node);
+                if now.after.node != seen.after.node {
+                    eprint!("\r\n[{name} runs on {} now]\r\n", now.after.node);
                 }
-                let same_boot = vm.token == seen.token || vm.cause == LIVE_MIGRATION;
-                let lost = input.ahead.reconnect(same_boot);
+                let lost = input.ahead.reconnect(now.shares_boot_with(&seen));
                 if lost > 0 {
                     eprint!(
                         "\r\n[{name} was restarted; {lost} bytes of earlier input did not reach it]\r\n"
                     );
                 }
-                seen = vm;
+                seen = now;
             }
             Ok(Reconnection::Detached) => break Ok(()),
             Ok(Reconnection::Stopped) => {
@@ -194,13 +196,11 @@ impl Session {
                     }
                     Ok(None) | Err(_) => return Ok(SessionEnd::Disconnected),
                 },
-                room = self.to.reserve(), if next.is_some() => match room {
-                    Ok(room) => room.send(VmConsoleInput {
-                        name: String::new(),
-                        data: next.take().unwrap_or_default(),
-                    }),
-                    Err(_) => return Ok(SessionEnd::Disconnected),
-                },
+                // A call that takes no more input may still have output and acknowledgements to deliver.
+                Ok(room) = self.to.reserve(), if next.is_some() => room.send(VmConsoleInput {
+                    name: String::new(),
+                    data: next.take().unwrap_or_default(),
+                }),
                 over = input.next() => if over {
                     return Ok(SessionEnd::Detached);
                 },
@@ -222,7 +222,7 @@ async fn fetch_vm(connection: &mut Connection, name: &str) -> Result<VmView, Cli
 
 /// The result of looking for a VM after its console closed.
 enum Reconnection {
-    Connected(Box<(Session, VmView)>),
+    Connected(Box<(Session, Attachment)>),
     Stopped,
     Detached,
 }
@@ -247,14 +247,14 @@ async fn find(c: &Context, name: &str) -> Result<Reconnection, CliError> {
         let found = async {
             // The previous node may be down.
             let mut connection = c.connect().await?;
-            let vm = fetch_vm(&mut connection, name).await?;
-            if vm.desired == "stopped" {
+            let before = fetch_vm(&mut connection, name).await?;
+            if before.desired == "stopped" {
                 return Ok(Reconnection::Stopped);
             }
             let session = Session::open(&mut connection, name).await?;
-            // The VM may have moved while the console was opening.
-            let vm = fetch_vm(&mut connection, name).await?;
-            Ok(Reconnection::Connected(Box::new((session, vm))))
+            let after = fetch_vm(&mut connection, name).await?;
+            let attachment = Attachment { before, after };
+            Ok(Reconnection::Connected(Box::new((session, attachment))))
         };
         match found.await {
             Err(error) if Instant::now() > deadline => return Err(error),
@@ -291,5 +291,47 @@ impl Drop for RawTerminal {
                 before,
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use proto::admin::admin_client::AdminClient;
+    use tonic::codegen::http;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn acknowledgements_arrive_after_the_input_has_closed() {
+        let mut frames = Vec::new();
+        for taken in 1..=64 {
+            let output = VmConsoleOutput {
+                taken: Some(taken),
+                ..Default::default()
+            };
+            frames.extend([0, 0, 0, 0, output.encoded_len() as u8]);
+            frames.extend(output.encode_to_vec());
+        }
+        let body = String::from_utf8(frames).expect("small numbers");
+        let node = tower::service_fn(move |_: http::Request<tonic::body::Body>| {
+            std::future::ready(std::io::Result::Ok(http::Response::new(body.clone())))
+        });
+        let (to, queue) = mpsc::channel::<VmConsoleInput>(1);
+        let call = AdminClient::new(node)
+            .vm_console(ReceiverStream::new(queue))
+            .await;
+        let from = call.expect("a response").into_inner();
+        assert!(to.is_closed());
+        let (_keyboard, keys) = mpsc::channel(1);
+        let mut input = Input {
+            keys,
+            ahead: Typeahead::default(),
+            drain_deadline: None,
+        };
+        input.ahead.push(&[b'x'; 64]);
+        let mut session = Session { to, from, shown: 0 };
+        session.relay(&mut input).await.expect("no output");
+        assert!(input.ahead.is_empty(), "the input would be sent again");
     }
 }

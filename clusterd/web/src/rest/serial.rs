@@ -6,7 +6,7 @@ use axum::extract::ws::Message as Frame;
 use axum::http::StatusCode;
 use prost::Message;
 use proto::admin::{VmConsoleOutput, VmListReply, VmListRequest, VmView};
-use proto::typeahead::{Typeahead, fresh};
+use proto::typeahead::{Attachment, Typeahead, fresh};
 use tokio::time::Instant;
 
 use super::sockets::{Socket, Stream, input_message, receive};
@@ -30,20 +30,19 @@ pub async fn follow(
     client: &Client,
     path: &str,
     name: &str,
-    mut stream: Stream,
+    (mut stream, before): (Stream, VmView),
     socket: &mut Socket,
 ) -> Result<(), ApiError> {
-    let mut vm = look_up(client, name).await?;
+    let after = look_up(client, name).await?;
+    let mut seen = Attachment { before, after };
     let mut terminal = Terminal::default();
     while terminal.relay(&mut stream, socket).await? {
-        let (new_stream, now) = reconnect(client, path, name, vm.id).await?;
-        if (&now.node, now.monitor_pid) != (&vm.node, vm.monitor_pid) {
+        let (new_stream, now) = reconnect(client, path, name, seen.after.id).await?;
+        if !now.shares_monitor_with(&seen) {
             terminal.shown = 0;
         }
-        terminal
-            .input
-            .reconnect(now.token == vm.token || now.cause == "live migration");
-        (stream, vm) = (new_stream, now);
+        terminal.input.reconnect(now.shares_boot_with(&seen));
+        (stream, seen) = (new_stream, now);
     }
     Ok(())
 }
@@ -64,10 +63,10 @@ impl Terminal {
                         return Ok(false);
                     }
                 }
-                room = stream.input.reserve(), if next.is_some() => match room {
-                    Ok(room) => room.send(input_message("", next.take().unwrap_or_default())),
-                    Err(_) => return Ok(true),
-                },
+                // A call that takes no more input may still have output and acknowledgements to deliver.
+                Ok(room) = stream.input.reserve(), if next.is_some() => {
+                    room.send(input_message("", next.take().unwrap_or_default()));
+                }
                 typed = receive(&mut socket.frames) => match typed {
                     Some(data) => drop(self.input.push(&data)),
                     None => return Ok(false),
@@ -82,7 +81,7 @@ async fn reconnect(
     path: &str,
     name: &str,
     id: u64,
-) -> Result<(Stream, VmView), ApiError> {
+) -> Result<(Stream, Attachment), ApiError> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     let is_final = |error: &ApiError| {
         matches!(
@@ -102,9 +101,10 @@ async fn reconnect(
                     format!("{name} is stopped"),
                 ));
             }
-            Ok(_) => match Stream::open(client, path, name).await {
-                // The VM may have moved again in the meantime.
-                Ok(stream) => look_up(client, name).await.map(|vm| (stream, vm)),
+            Ok(before) => match Stream::open(client, path, name).await {
+                Ok(stream) => look_up(client, name)
+                    .await
+                    .map(|after| (stream, Attachment { before, after })),
                 Err(error) => Err(error),
             },
             Err(error) => Err(error),
@@ -116,7 +116,7 @@ async fn reconnect(
     }
 }
 
-async fn look_up(client: &Client, name: &str) -> Result<VmView, ApiError> {
+pub async fn look_up(client: &Client, name: &str) -> Result<VmView, ApiError> {
     let request = VmListRequest {
         name: name.to_owned(),
         ..Default::default()

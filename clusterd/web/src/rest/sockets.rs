@@ -82,6 +82,10 @@ pub async fn upgrade(
     mut request: Parts,
 ) -> Result<Response, ApiError> {
     caller.check_origin(&request)?;
+    let serial_vm = match endpoint.call {
+        Call::VmConsole => Some(serial::look_up(&caller.client, &vm).await),
+        _ => None,
+    };
     let opened = match Stream::open(&caller.client, &endpoint.grpc_path, &vm).await {
         Err(error)
             if matches!(
@@ -105,11 +109,11 @@ pub async fn upgrade(
         let mut writer = std::pin::pin!(write(sink, queue));
         let mut socket = Socket { sink: sender, frames };
         let carry = async {
-            match endpoint.call {
-                Call::VmConsole => {
-                    serial::follow(&caller.client, &endpoint.grpc_path, &vm, opened?, &mut socket).await
+            match serial_vm {
+                Some(before) => {
+                    serial::follow(&caller.client, &endpoint.grpc_path, &vm, (opened?, before?), &mut socket).await
                 }
-                _ => screen(opened?, &mut socket).await,
+                None => screen(opened?, &mut socket).await,
             }
         };
         let frame = tokio::select! {
