@@ -216,7 +216,7 @@ async fn in_place_move_keeps_its_monitor() -> anyhow::Result<()> {
         let volume = ["vol-a", "own"][round % 2];
         let line = format!("vm move-storage db --to-volume {volume}");
         let output = cluster.does(&line).await?;
-        ensure!(output.contains("no memory copied"), "{output}");
+        ensure!(output.contains("with its new disks"), "{output}");
         ensure_running_on(&cluster, "n1").await?;
         wait_disks(folder.path(), round % 2).await?;
     }
