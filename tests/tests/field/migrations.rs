@@ -191,7 +191,15 @@ async fn large_drain_does_not_starve_leases() -> anyhow::Result<()> {
     })
     .await?;
     cluster.does("cluster set balance_auto=false").await?;
-    let count = host_util::testing::by_tier(4, 20);
+    // This test is about leases, so a slow host may exceed the usual downtime.
+    cluster.does("cluster set downtime_max_ms=10000").await?;
+    // Twenty guests in user mode use up two CPUs before the drain begins.
+    let most = if host_util::guests::in_user_mode() {
+        8
+    } else {
+        20
+    };
+    let count = host_util::testing::by_tier(4, most);
     let names: Vec<String> = (0..count).map(|number| format!("vm-{number}")).collect();
     for name in &names {
         let machine = TestVm {
