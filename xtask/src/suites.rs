@@ -5,7 +5,7 @@ mod table;
 use anyhow::{Context, ensure};
 
 pub use self::table::{ALONE, QUICK, SUITES};
-use self::table::{NEED_KVM, NOT_TESTS, RENAMED};
+use self::table::{CLUSTER, NEED_KVM, NOT_TESTS, RENAMED};
 use crate::test::compiled::Test;
 
 /// When a suite runs.
@@ -32,6 +32,8 @@ pub struct Suite {
     pub description: &'static str,
     /// The tests that `cargo xtask test --suite NAME` runs.
     pub tests: Patterns,
+    /// Whether to omit the tests that CI runs, because the long tier does not enlarge them.
+    pub omits_ci: bool,
     /// The xtask command lines that `.ci/long` runs first. `{seed}` stands for a new number in each run.
     pub tasks: &'static [&'static str],
     /// The tests that those commands run. The suite fails unless their output shows that each has passed.
@@ -47,7 +49,8 @@ impl Suite {
 
     /// Whether `cargo xtask test --suite` runs the test.
     pub fn selects(&self, test: &Test) -> bool {
-        self.may_run(test) && matches(self.tests, &test.name)
+        let is_omitted = self.omits_ci && (QUICK.selects(test) || CLUSTER.selects(test));
+        self.may_run(test) && matches(self.tests, &test.name) && !is_omitted
     }
 
     /// Whether one of the suite's tasks runs the test.
@@ -209,6 +212,14 @@ mod tests {
             );
             assert!(problems(&[quick, suite(Tier::Required, &["b"])], &tests).is_empty());
         }
+    }
+
+    #[test]
+    fn field_runs_only_what_ci_omits() {
+        let (field, _) = named("field").unwrap();
+        assert!(!field.selects(&test("tests/tests/field::storage::one", false)));
+        assert!(field.selects(&test("tests/tests/field::storage::one", true)));
+        assert!(field.selects(&test("tests/tests/field::trash::one", false)));
     }
 
     #[test]

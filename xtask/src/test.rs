@@ -90,7 +90,7 @@ pub fn fence(kind: Option<&str>) -> anyhow::Result<()> {
     }
 }
 
-/// Runs the operator scenarios, including the slow ones.
+/// Runs the operator scenarios that are too slow for CI.
 pub fn field() -> anyhow::Result<()> {
     run(&TestArgs {
         suite: Some("field".into()),

@@ -31,7 +31,7 @@ pub const QUICK: Suite = Suite {
 };
 
 /// The rest of CI's tests. Each exclusion must be in a required suite.
-const CLUSTER: Suite = Suite {
+pub const CLUSTER: Suite = Suite {
     tier: Tier::Cluster,
     tests: &[
         "*",
@@ -187,6 +187,7 @@ const fn optional(name: &'static str, description: &'static str) -> Suite {
         tier: Tier::Optional,
         description,
         tests: &[],
+        omits_ci: false,
         tasks: &[],
         task_tests: &[],
         covers: &[],
@@ -267,6 +268,7 @@ pub const SUITES: &[Suite] = &[
             "!tests/tests/field::remotes::the_remote_failure_table_holds_with_copied_disks",
             "!tests/tests/field::sessions",
         ],
+        omits_ci: true,
         ..required("field", "administrators' scenarios: outages, recovery, balancing, backups, snapshots, users, alerts and bad input")
     },
     Suite {
@@ -278,6 +280,7 @@ pub const SUITES: &[Suite] = &[
             "!tests/tests/field::qemu::kvmclock",
             "tests/tests/field::readme::tour_ends_with_a_shell_in_the_guest",
         ],
+        omits_ci: true,
         ..required("qemu", "QEMU guests: transports, post-copy, hot-plugging, hot-adding, firmware, validation and the README's tour")
     },
     Suite {
@@ -324,11 +327,10 @@ pub const SUITES: &[Suite] = &[
         ..required("lifecycle", "new random sequences of actions and disasters, compared with a model")
     },
     Suite {
-        tests: &["tests/tests/field::compat", "!tests/tests/field::compat::upgrade"],
         tasks: &["upgrade"],
         task_tests: &["tests/tests/field::compat::upgrade"],
         covers: &[PRODUCT, &["tests/releases", "tests/tests/field/compat"]],
-        ..required("upgrade", "the stored state of every release, and a rolling upgrade and rollback with running guests")
+        ..required("upgrade", "a rolling upgrade from the latest release, and a rollback with running guests")
     },
     Suite {
         tasks: &["web browser", "web api", "terraform"],
