@@ -4,7 +4,7 @@
 
 use cluster_model::access::TAGS_MAX;
 use cluster_model::replicated::limits::{
-    CDROMS, CLOUD_INIT_BYTES_MAX, NICS_MAX, NOTES_BYTES_MAX, PATH_BYTES_MAX, QEMU_DISKS_MAX,
+    CDROMS, CLOUD_INIT_BYTES_MAX, NICS_MAX, NOTES_BYTES_MAX, PATH_BYTES_MAX,
 };
 use cluster_model::replicated::state::San;
 use prost_reflect::{Kind, MessageDescriptor};
@@ -42,8 +42,7 @@ fn bytes_max(message: &str, field: &str) -> usize {
 
 fn elements_max(message: &str, field: &str) -> usize {
     match (message, field) {
-        // The list may include the NVRAM.
-        ("VmSpec", "disks") => QEMU_DISKS_MAX + 1,
+        // `spec::check_bounds` limits the disks, because their list may also hold the NVRAM.
         ("VmSpec", "nics") => NICS_MAX,
         ("VmSpec" | "TokenCreateRequest", "tags") => TAGS_MAX,
         ("VmCloneRequest", "tags") => TAGS_MAX,
