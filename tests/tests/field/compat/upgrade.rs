@@ -97,7 +97,10 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     for (volume, in_place) in [("own", old_level >= IN_PLACE_MOVES), ("vol-a", true)] {
         let line = format!("vm move-storage moved --to-volume {volume}");
         let output = cluster.does(&line).await?;
-        ensure!(output.contains("with its new disks") == in_place, "{output}");
+        ensure!(
+            output.contains("with its new disks") == in_place,
+            "{output}"
+        );
         cluster.wait_progress("moved").await?;
     }
     cluster.stop("moved").await?;
