@@ -17,6 +17,7 @@ mod operators;
 mod qemu_guest;
 pub mod server;
 mod timeline;
+mod user_mode;
 
 use std::collections::BTreeMap;
 use std::path::Path;

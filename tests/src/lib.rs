@@ -1,7 +1,5 @@
 //! The harness for end-to-end tests and benchmarks, which run clusters of real processes.
 
-#![forbid(unsafe_code)]
-
 pub mod bad_input;
 pub mod beacon;
 pub mod chaos;

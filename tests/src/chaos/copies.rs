@@ -27,6 +27,8 @@ use vmm::run_log::{self, RunInterval};
 pub struct FaultLog {
     kills: BTreeMap<PathBuf, u64>,
     stops: BTreeMap<PathBuf, Vec<(u64, u64)>>,
+    /// The monitors whose vCPUs get a kick before each SIGCONT.
+    kicked: BTreeSet<PathBuf>,
     /// For each node, the time of each boot clock step and the total offset after it.
     steps: BTreeMap<String, Vec<(u64, i64)>>,
 }
@@ -56,7 +58,10 @@ impl FaultLog {
     }
 
     /// Call this just before SIGCONT.
-    pub fn resumed(&mut self, monitor: &Path) {
+    pub fn resumed(&mut self, monitor: &Path, kicked: bool) {
+        if kicked {
+            self.kicked.insert(monitor.to_owned());
+        }
         if let Some((_, until_ns)) = self
             .stops
             .get_mut(monitor)
@@ -84,6 +89,8 @@ struct Monitor {
     /// Whether the process has exited.
     gone: bool,
     stops: Vec<(u64, u64)>,
+    /// Whether a pending kick ends every entry that began before a SIGCONT.
+    kicked: bool,
     /// The node's clock steps; see [`FaultLog`].
     steps: Vec<(u64, i64)>,
 }
@@ -122,9 +129,10 @@ impl Monitor {
     /// Returns the parts of a recorded interval in which the guest executed, up to `now_ns`.
     fn executed(&self, interval: &RunInterval, now_ns: u64) -> Vec<(u64, u64)> {
         let end_ns = if !interval.is_inside() {
-            let stopped = |(from_ns, _): &&(u64, u64)| {
-                interval.interrupted
-                    && *from_ns >= interval.entered_ns
+            // SIGSTOP is asynchronous, so the entry that it interrupts may begin after it was sent.
+            let stopped = |(from_ns, until_ns): &&(u64, u64)| {
+                (interval.interrupted || self.kicked)
+                    && *until_ns > interval.entered_ns
                     && *from_ns < interval.left_ns
             };
             let stop = self.stops.iter().find(stopped);
@@ -251,6 +259,7 @@ impl Copies {
                     killed_ns: fault_log.kills.get(&path).copied(),
                     gone,
                     stops: fault_log.stops.get(&path).cloned().unwrap_or_default(),
+                    kicked: fault_log.kicked.contains(&path),
                     steps: fault_log.steps.get(&node.name).cloned().unwrap_or_default(),
                 };
                 for (vcpu, intervals) in runs.vcpus.iter().enumerate() {
@@ -453,6 +462,24 @@ mod tests {
             still.executed(&interval(10, 15, 0, 30), 500 * MS),
             [(10 * MS, 20 * MS)]
         );
+    }
+
+    #[test]
+    fn stop_ends_only_entries_that_began_before_the_resumption() {
+        let mut monitor = stopped(&[(20, 60)]);
+        let resumes = |monitor: &Monitor, entered_ms, interrupted| {
+            let last = RunInterval {
+                interrupted,
+                ..interval(10, entered_ms, 65, 30)
+            };
+            monitor.executed(&last, 0).contains(&(60 * MS, 65 * MS))
+        };
+        assert!(!resumes(&monitor, 25, true));
+        assert!(resumes(&monitor, 25, false));
+        assert!(resumes(&monitor, 61, true));
+        monitor.kicked = true;
+        assert!(!resumes(&monitor, 25, false));
+        assert!(resumes(&monitor, 61, false));
     }
 
     #[test]

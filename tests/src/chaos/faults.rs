@@ -293,7 +293,8 @@ impl Faults {
                 Fault::Stop(..) | Fault::StopServer => {
                     for pid in &active.stopped {
                         if let Some(monitor) = run_log_of(*pid) {
-                            world.fault_log.resumed(&monitor);
+                            let kicked = super::user_mode::kick_vcpus(*pid);
+                            world.fault_log.resumed(&monitor, kicked);
                         }
                         // The process may have exited already.
                         let _ = kill(*pid, Signal::SIGCONT);
