@@ -296,5 +296,8 @@ impl Drop for TestCluster {
         for pid in clusterctl::local::processes_of(&self.local.nfs.folder) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
+        for node in &self.local.nodes {
+            clusterd::host::cgroups::Groups::of_host(&node.folder).sweep();
+        }
     }
 }
