@@ -29,7 +29,9 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let watchdog = folder.path().join("watchdog");
     std::fs::write(&watchdog, "")?;
-    let written = || std::fs::read(&watchdog);
+    let original = folder.path().join("original");
+    std::fs::hard_link(&watchdog, &original)?;
+    let written = || std::fs::read(&original);
     let config = folder.path().join("clusterd.toml");
     std::fs::write(&config, format!("watchdog = {watchdog:?}\n"))?;
     let mut cluster = TestCluster::start(Setup {
@@ -58,6 +60,9 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     wait_armed(&cluster, &["n2"]).await?;
     let is_fed = async || Ok((!written()?.ends_with(b"V")).then_some(()));
     wait_until("a fed watchdog", is_fed).await?;
+    // n2 keeps the original open, and its successor gets a new file.
+    std::fs::remove_file(&watchdog)?;
+    std::fs::write(&watchdog, "")?;
 
     // A hung monitor could write whenever it resumes.
     let host = cluster.local.index_of("n2")?;
@@ -68,6 +73,8 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     let logged = std::fs::read_to_string(node.join("clusterd.log"))?.len();
     kill(monitor, Signal::SIGSTOP)?;
     cluster.isolate("n2", false);
+    wait_state(&cluster, "n2", NodeState::Isolated).await?;
+    let lost = Instant::now();
     wait_until("the watchdog left to itself", async || {
         let log = std::fs::read_to_string(node.join("clusterd.log"))?;
         Ok(log[logged..]
@@ -76,8 +83,11 @@ async fn watchdog_starves_while_a_stale_vm_may_write() -> anyhow::Result<()> {
     })
     .await?;
     let left = written()?;
-    wait_state(&cluster, "n2", NodeState::Isolated).await?;
-    let lost = Instant::now();
+    let feeds = std::fs::read(&watchdog)?.len();
+    wait_until("three feeds by the successor", async || {
+        Ok((std::fs::read(&watchdog)?.len() >= feeds + 3).then_some(()))
+    })
+    .await?;
     ensure!(written()? == left, "fed while a machine may write");
 
     // The resumed monitor freezes at its expired deadline, so the host needs no reset.
