@@ -132,7 +132,6 @@ const CONFINED: [Confined; 5] = [
             "storage-broker/rbd/src/ffi.rs",        // librados and librbd, and all below it
             "vmm/src/confine/privileges.rs",        // capabilities, descriptors
             "vmm/src/tap.rs",                       // a tap's ioctls
-            "tests/src/chaos/user_mode.rs",         // a signal to another process's thread
             "vmm/src/async_fd.rs",                  // descriptors that the runtime watches
             "vmm/src/builtin/kvm.rs",               // KVM's ioctls, and all below it
             "vmm/src/builtin/memory.rs",            // `madvise` on the guest's memory
