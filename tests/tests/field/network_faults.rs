@@ -29,6 +29,17 @@ fn in_lab(
     }
 }
 
+/// Like [`in_lab`], without the worker's boot.
+fn in_beacon_lab(
+    scenario: impl AsyncFnOnce(&mut NetworkLab) -> anyhow::Result<()> + Send,
+) -> anyhow::Result<()> {
+    if can_run() {
+        network_lab::run(Guests::OnlyBeacon, scenario)
+    } else {
+        Ok(())
+    }
+}
+
 /// Whether this host can run the lab; reports a skip if not.
 fn can_run() -> bool {
     if !tests::all_or_skip(NAME) {
@@ -83,10 +94,7 @@ async fn count_events(lab: &NetworkLab, kind: &str) -> anyhow::Result<usize> {
 /// election, so only the long tier checks the Raft term.
 #[test]
 fn guests_outlast_network_failures() -> anyhow::Result<()> {
-    if !can_run() {
-        return Ok(());
-    }
-    network_lab::run(Guests::OnlyBeacon, async |lab| {
+    in_beacon_lab(async |lab| {
         let before = lab.baseline().await?;
         let first = Traffic::between(&[Network::First], &NODES, &NODES).cut()?;
         links::wait_moved(lab, &NODES, Network::First, Network::Second).await?;

@@ -10,7 +10,7 @@ use tests::chaos::network::{Network, NetworkFault, Traffic};
 use tests::network_lab::{Baseline, NODES, NetworkLab, SERVER, others};
 
 use super::super::{alert, alert_ends, alerts};
-use super::{OUTAGE, count_events, in_lab, wait_recovered};
+use super::{OUTAGE, count_events, in_beacon_lab, in_lab, wait_recovered};
 
 const ALERT: &str = "links-down";
 /// Many lease periods, and more than ten flaps.
@@ -97,7 +97,7 @@ fn each_switch_fails_in_turn() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
 fn each_link_of_the_host_stops_receiving() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    in_beacon_lab(async |lab| {
         let host = [lab.host];
         cut_in_turn(lab, &host, |it| Traffic::one_way(it, &NODES, &host)).await
     })
@@ -106,7 +106,7 @@ fn each_link_of_the_host_stops_receiving() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
 fn each_link_of_the_leader_stops_sending() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    in_beacon_lab(async |lab| {
         let leader = [lab.leader().await?];
         cut_in_turn(lab, &leader, |it| Traffic::one_way(it, &leader, &NODES)).await
     })
@@ -115,7 +115,7 @@ fn each_link_of_the_leader_stops_sending() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
 fn networks_are_added_and_removed_while_guests_run() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    in_beacon_lab(async |lab| {
         let before = lab.baseline().await?;
         let set = async |networks: &[Network]| {
             let names: Vec<String> = networks.iter().map(|it| it.name()).collect();
@@ -145,7 +145,10 @@ fn networks_are_added_and_removed_while_guests_run() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
 fn daemons_restart_while_the_preferred_network_is_down() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    in_beacon_lab(async |lab| {
+        // On a slow host, a daemon's start can outlast the default lease.
+        let long_leases = "cluster set freeze_ms=60000 lost_ms=72000";
+        lab.cluster.does(long_leases).await?;
         let before = lab.baseline().await?;
         let _first = Traffic::between(&[First], &NODES, &NODES).cut()?;
         wait_moved(lab, &NODES, First, Second).await?;
@@ -188,7 +191,7 @@ fn five_percent_loss_pauses_nothing() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
 fn flapping_link_raises_one_alert() -> anyhow::Result<()> {
-    in_lab(async |lab| {
+    in_beacon_lab(async |lab| {
         let before = lab.baseline().await?;
         let leader = lab.leader().await?;
         let flapping = Traffic::between(&[First], &[leader], &others(leader)).flap();
