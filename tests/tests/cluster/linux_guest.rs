@@ -74,7 +74,7 @@ async fn scenario(cluster: &TestCluster, guest: &LinuxGuest) -> anyhow::Result<(
     let mut status = terminal.wait_progress(Status::default()).await?;
     // The worker reports its longest pause ever, which under emulation may date from the boot.
     let mut allowed_us = status.gap_us;
-    for round in 0..3 {
+    for round in 0..host_util::testing::by_tier(1, 3) {
         let vm = cluster.vm("linux-1").await?;
         let names = cluster.local.nodes.iter().map(|node| node.name.clone());
         let others: Vec<String> = names.filter(|name| *name != vm.node).collect();

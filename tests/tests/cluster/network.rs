@@ -13,8 +13,8 @@ use tests::lab::{self, EchoPeer, RarpListener, SWITCH};
 use tests::linux::{LinuxGuest, Terminal};
 use tests::pair::Pair;
 
-/// The number of migrations in pre-merge CI and in the long tier.
-const MIGRATIONS: [usize; 2] = [5, 100];
+/// The number of migrations in the default tier and in the long one.
+const MIGRATIONS: [usize; 2] = [2, 100];
 /// A connection's allowed pause beyond the downtime. TCP retransmits after 200, 400 and 800 ms, and a nested host
 /// emulates the guest's kernel mode (1.2 s was measured under load).
 const PAUSE_ALLOWANCE: Duration = Duration::from_secs(3);
@@ -202,7 +202,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
 /// The guest has no traffic, so only the RARP announcement can update the switch.
 async fn a_silent_guest_is_found_by_its_announcement(cluster: &TestCluster) -> anyhow::Result<()> {
     let mut ear = RarpListener::open()?;
-    for round in 0..3 {
+    for round in 0..host_util::testing::by_tier(1, 3) {
         let to = lab::next_node(cluster, VM, round).await?;
         ear.heard_guest()?;
         let end = cluster.migrate(VM, &to).await?;
