@@ -3,6 +3,7 @@
 //! Each test guest has a *witness* file outside the cluster, in which its monitors record the blocks that it flushed
 //! and the blocks that it found at each boot. Comparing the two reveals lost writes.
 
+mod reaper;
 mod report;
 mod setup;
 mod vms;
@@ -25,6 +26,7 @@ use proto::admin::{EventView, EventsRequest, NodeListRequest, NodeView, Settings
 use proto::monitor::monitor_client::MonitorClient;
 use proto::monitor::{DescribeRequest, MonitorStatus};
 
+use self::reaper::Reaper;
 pub use self::setup::{Leases, Setup};
 pub use self::vms::TestVm;
 
@@ -36,6 +38,7 @@ pub struct TestCluster {
     pub local: LocalCluster,
     pub relay: Relay,
     witnesses: PathBuf,
+    _reaper: Reaper,
     folder: Option<tempfile::TempDir>,
 }
 
@@ -80,6 +83,7 @@ impl TestCluster {
         prepare: impl FnOnce(&mut Plan) -> anyhow::Result<T>,
     ) -> anyhow::Result<(TestCluster, T)> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
+        let _during_start = Reaper::start(folder.path())?;
         let third = reserve_third_octet()?;
         let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
         let timing = setup.leases.settings();
@@ -139,6 +143,7 @@ impl TestCluster {
             local,
             relay: Relay::start(&[]).await?,
             witnesses,
+            _reaper: Reaper::start(folder.path())?,
             folder: Some(folder),
         })
     }
