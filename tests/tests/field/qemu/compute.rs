@@ -77,7 +77,7 @@ async fn grown_vm_migrates_with_its_limits() -> anyhow::Result<()> {
     }
     let setup = Setup {
         relay: true,
-        ..Setup::new(2, Leases::Short)
+        ..Setup::new(2, Leases::Long)
     };
     let (cluster, folder) = (cluster(setup).await?, tempfile::tempdir()?);
     boot(&cluster, &format!("{GROWABLE} --numa-nodes 2 --tag team")).await?;
@@ -173,7 +173,7 @@ async fn grown_vm_uses_post_copy_and_reboots() -> anyhow::Result<()> {
     }
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Short)
+        ..Setup::new(3, Leases::Long)
     })
     .await?;
     boot(&cluster, &GROWABLE.replace("bios", "uefi")).await?;
@@ -208,7 +208,7 @@ async fn grown_vm_moves_between_clusters() -> anyhow::Result<()> {
     if !worker_or_skip("grown_vm_moves_between_clusters") {
         return Ok(());
     }
-    let pair = Pair::start(Setup::new(1, Leases::Short), "").await?;
+    let pair = Pair::start(Setup::new(1, Leases::Long), "").await?;
     let outcome = async {
         pair.0[0].import_worker().await?;
         boot(&pair.0[0], GROWABLE).await?;
@@ -299,7 +299,7 @@ async fn vm_in_huge_pages_grows_and_migrates() -> anyhow::Result<()> {
     }
     let cluster = cluster(Setup {
         relay: true,
-        ..Setup::new(3, Leases::Short)
+        ..Setup::new(3, Leases::Long)
     })
     .await?;
     boot(&cluster, &format!("{GROWABLE} --huge-pages 2MiB")).await?;

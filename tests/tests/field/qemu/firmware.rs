@@ -65,7 +65,7 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
 #[ignore = "boots four times: .ci/long qemu"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn boots_from_cd_any_bus_and_custom_firmware() -> anyhow::Result<()> {
-    let cluster = cluster(Setup::new(3, Leases::Short)).await?;
+    let cluster = cluster(Setup::new(3, Leases::Long)).await?;
     cluster
         .does(&format!(
             "image import {} --name cd",

@@ -112,7 +112,7 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
         );
     }
     tokio::runtime::Runtime::new()?.block_on(async {
-        let cluster = cluster(Setup::new(3, Leases::Short)).await?;
+        let cluster = cluster(Setup::new(3, Leases::Long)).await?;
         cluster
             .does("network add prod --bridge lan-n1 --on n2=lan-n2 --on n3=lan-n3")
             .await?;
@@ -153,7 +153,7 @@ async fn under_kvm_a_guest_with_256_vcpus_migrates() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("256_vcpus") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Long)).await?;
     for node in ["n1", "n2"] {
         install_qemu(&mut cluster, node, ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     }

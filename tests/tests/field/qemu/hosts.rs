@@ -144,7 +144,7 @@ async fn migration_to_an_older_qemu_is_refused() -> anyhow::Result<()> {
         return Ok(());
     }
     let old = tests::pc::old_qemu()?.display().to_string();
-    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Long)).await?;
     install_qemu(&mut cluster, "n1", (&old, "kvm"), "7.2 (kvm)").await?;
     install_qemu(&mut cluster, "n2", ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     counter::start(&cluster, VM, "n1").await?;

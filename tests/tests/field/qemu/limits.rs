@@ -138,7 +138,7 @@ async fn asks_for_a_boot_file(server: &UdpSocket) -> anyhow::Result<()> {
 fn diskless_and_installed_vms_boot_from_the_network() -> anyhow::Result<()> {
     in_lab(
         "qemu_network_boot",
-        Setup::new(3, Leases::Short),
+        Setup::new(3, Leases::Long),
         async |cluster| {
             for options in [
                 "--firmware bios --network-boot last",
