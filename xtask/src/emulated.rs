@@ -71,6 +71,8 @@ fn run_host(tests: &[&Test], variables: &[(&str, String)]) -> anyhow::Result<()>
         .args(["bash", "-c", &script(&programs, tests)])
         .env("BATON_PROGRAMS", programs)
         .env("BATON_TEST_ALL", "1")
+        // The suite `kvm` outlasts the script's default limit.
+        .env("EMULATED_SECONDS", "7000")
         // The larger samples would take hours.
         .env_remove("BATON_TIER")
         .envs(variables.iter().cloned());
