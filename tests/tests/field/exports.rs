@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use host_util::testing::wait_until;
+use host_util::testing::{PATIENCE, wait_until};
 use nbd::NbdDisk;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::admin::VmState;
 use tests::cluster::{Leases, Setup, TestCluster};
 use tokio::net::UnixStream;
@@ -170,9 +172,32 @@ async fn isolated_export_cannot_write_after_takeover() -> anyhow::Result<()> {
     ensure!(written(&cluster, "n1").await? == on_disk);
     ensure!(answered.load(Ordering::SeqCst) <= on_disk);
     // The export command fails, and does not stop the restarted VM.
-    let ended = exports.wait().await?;
+    let ended = tokio::time::timeout(PATIENCE, exports.wait()).await??;
     ensure!(!ended.success());
     ensure!(cluster.vm("db").await?.state() == VmState::Running);
     writer.await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_that_ended_just_before_its_command_fails() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let folder = tempfile::tempdir()?;
+    machine(&cluster).await?;
+    cluster.stop("db").await?;
+    for restarts in [false, true] {
+        let (mut client, _disk) = export(&cluster, &folder.path().join("db.nbd")).await?;
+        // The suspended client sees its command's exit before its next poll is answered.
+        let pid = Pid::from_raw(client.id().context("a process")?.try_into()?);
+        kill(pid, Signal::SIGSTOP)?;
+        drop(client.stdin.take());
+        cluster.does("vm stop db --force").await?;
+        if restarts {
+            cluster.start_vm("db").await?;
+        }
+        kill(pid, Signal::SIGCONT)?;
+        let ended = tokio::time::timeout(PATIENCE, client.wait()).await??;
+        ensure!(!ended.success(), "the client missed the end of its export");
+    }
+    cluster.wait_progress("db").await.map(drop)
 }

@@ -90,6 +90,12 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
         ExportEnd::ByClient(ended) => ended,
         ExportEnd::ByCluster(error) => return Err(error),
     };
+    // The export may have been lost since the last poll, with its unflushed writes.
+    if let Ok(vm) = find(&mut connection, &args.name).await
+        && has_ended(&vm, export)
+    {
+        return Err(CliError::Local(describe_end(&args.name, &vm.held)));
+    }
     let request = VmExportRequest {
         change: crate::client::change(None, &c.reason).into(),
         name: args.name.clone(),
@@ -97,7 +103,11 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
         ends: true,
         export,
     };
-    connection.api.vm_export(request).await?;
+    let reply = connection.api.vm_export(request).await?.into_inner();
+    // A node that was isolated may have missed the loss until now.
+    if let Some(vm) = reply.vm.filter(|vm| vm.desired != "stopped") {
+        return Err(CliError::Local(describe_end(&args.name, &vm.held)));
+    }
     wait_for(&mut connection, &args.name, VmState::Stopped, c.timeout).await?;
     if matches!(c.output, Format::Table) && ended.is_ok() {
         eprintln!(
@@ -231,6 +241,13 @@ fn describe_end(name: &str, held: &str) -> String {
     }
 }
 
+/// Returns whether this export is over. The VM may have been started or exported again since.
+fn has_ended(vm: &VmView, export: Option<u64>) -> bool {
+    vm.desired == "stopped"
+        || vm.export != export
+        || matches!(vm.state(), VmState::Running | VmState::Migrating)
+}
+
 /// Returns when another client has stopped the export, or its node is lost.
 async fn await_external_end(
     connection: &mut Connection,
@@ -240,12 +257,7 @@ async fn await_external_end(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, name).await {
-            // The VM may have been started since the last poll.
-            Ok(vm)
-                if vm.desired == "stopped"
-                    || vm.export != export
-                    || matches!(vm.state(), VmState::Running | VmState::Migrating) =>
-            {
+            Ok(vm) if has_ended(&vm, export) => {
                 return CliError::Local(describe_end(name, &vm.held));
             }
             Err(error) if !error.is_connection_error() => return error,
