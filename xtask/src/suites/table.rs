@@ -112,6 +112,10 @@ pub const NEED_KVM: Patterns = &[
 
 /// Tests that must not run beside others.
 pub const ALONE: Patterns = &[
+    // Each row expects one outcome, which a stall of 1.5 s would change.
+    "tests/tests/cluster::cutover_failures::aborted_migration_stays_on_the_source",
+    "tests/tests/cluster::cutover_failures::committed_cutover_survives_failures",
+    "tests/tests/cluster::cutover_failures::lost_memory_restarts_the_vm_once",
     "tests/tests/cluster::linux_guest",
     "tests/tests/cluster::network",
     "tests/tests/field::migrations::large_drain_does_not_starve_leases",
