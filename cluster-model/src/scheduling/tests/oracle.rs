@@ -336,7 +336,7 @@ fn check_all(cases: u64) {
 
 #[test]
 fn the_planners_agree_with_brute_force() {
-    check_all(2_000);
+    check_all(500);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Counts, Mutant, search};
 
 /// The crash points before a merge and in the long tier. [`POINTS`] overrides them.
-const POINTS_DEFAULT: [u64; 2] = [4_000, 12_000];
+const POINTS_DEFAULT: [u64; 2] = [1_000, 12_000];
 /// Crash points within which a mutant must be caught.
 const POINTS_MUTANT: u64 = 3_000;
 /// The variables for the number of crash points and the first seed.

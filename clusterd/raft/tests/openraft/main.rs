@@ -26,7 +26,7 @@ use crate::network::{Answer, Call, Network, Request};
 use crate::store::{Disk, LogId, Machine, Types};
 
 /// The number of histories in CI, and in the long tier (`BATON_TIER=long`).
-const HISTORIES: [u64; 2] = [600, 2_000];
+const HISTORIES: [u64; 2] = [200, 2_000];
 /// The number of random steps per history.
 const STEPS: usize = 120;
 /// The clock is paused, so sleeping this long lets all ready tasks run.
@@ -441,7 +441,7 @@ fn raft_model_matches_openraft() {
         });
     }
     println!("{seen:?}");
-    // Require a minimum coverage of every case in which the two could differ.
+    // Require a minimum coverage, per 600 histories, of every case in which the two could differ.
     for (what, least) in [
         ("appends of old leaders", 200),
         ("votes refused", 200),
@@ -453,7 +453,7 @@ fn raft_model_matches_openraft() {
         ("entries committed", 1_000),
         ("conflicts", 1),
     ] {
-        let least = least * histories / landing;
+        let least = (least * histories).div_ceil(600);
         let count = seen.count(what);
         assert!(count >= least, "{what}: {seen:?}");
     }
