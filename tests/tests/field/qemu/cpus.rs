@@ -69,11 +69,12 @@ async fn host_that_loses_kvm_loses_its_vm() -> anyhow::Result<()> {
     setup.environment.extend(accelerator("kvm"));
     let mut cluster = TestCluster::start(setup).await?;
     // The scheduler prefers the emptier node.
-    tests::counter::start(&cluster, "other", "n1").await?;
-    cluster
-        .does("vm create pc --firmware bios --memory 64 --disk vol-a:1MiB:counter --no-start")
-        .await?;
-    cluster.does("vm start pc --on n2").await?;
+    for (vm, node) in [("other", "n1"), (VM, "n2")] {
+        let hardware = "--firmware bios --memory 64 --disk vol-a:1MiB";
+        cluster
+            .does(&format!("vm create {vm} {hardware} --on {node}"))
+            .await?;
+    }
     cluster.local.kill_node(1);
     cluster.local.plan.environment.extend(accelerator("tcg"));
     let _boot_id = change_boot_id()?;

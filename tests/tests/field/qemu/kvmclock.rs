@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use host_util::testing::wait_until;
 use tests::cluster::TestCluster;
 
 use super::probe;
@@ -42,11 +41,11 @@ async fn kvmclock_continues_after_a_paused_guest_has_moved() -> anyhow::Result<(
     };
     let (pause, resume) = ("vm pause pc", "vm resume pc");
     let (there, back) = ("vm migrate pc --to n2", "vm migrate pc --to n1");
-    let is_old_enough = async || {
-        let reading = read_after(&cluster, &[pause, resume]).await?;
-        Ok((reading.clock >= UPTIME_MIN).then_some(reading))
-    };
-    let mut before = wait_until("the guest's uptime", is_old_enough).await?;
+    let mut before = read_after(&cluster, &[pause, resume]).await?;
+    // The passing of time is what is tested. The last second allows for a difference between the clocks.
+    tokio::time::sleep(UPTIME_MIN.saturating_sub(before.clock) + Duration::from_secs(1)).await;
+    before = read_after(&cluster, &[pause, resume]).await?;
+    ensure!(before.clock >= UPTIME_MIN, "{before:?}");
     let through_a_snapshot = [
         pause,
         back,

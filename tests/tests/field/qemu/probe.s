@@ -18,11 +18,14 @@ _start:
     mov sp, 0x7c00
     mov byte ptr [CLOCK + 29], 0
 next:
+    mov cx, 0x8000              # reads the port rarely, because a VM exit is slow in an emulated host
+watch:
     test byte ptr [CLOCK + 29], GUEST_STOPPED
     jz poll
     and byte ptr [CLOCK + 29], ~GUEST_STOPPED
     inc ebp
 poll:
+    loop watch
     mov dx, 0x3fd
     in al, dx
     test al, 1
