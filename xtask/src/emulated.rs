@@ -19,7 +19,7 @@ use crate::{guest, suites};
 #[derive(Args)]
 pub struct EmulatedArgs {
     /// Run the tests of the long suite `emulated-PART`: `kvm`, `machine` (minutes), `lifecycle`, `isolation`, `field`,
-    /// `attack` or `kernel-tls`.
+    /// `attack`, `kernel-tls` or `kvm-extra`.
     #[arg(default_value = "kvm")]
     part: String,
 }
@@ -32,14 +32,13 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
     let (suite, _) = suites::named(&format!("emulated-{}", args.part))?;
     let tests = compiled::all()?;
     let tests: Vec<&Test> = tests.iter().filter(|test| suite.tasks_run(test)).collect();
+    let linux = || anyhow::Ok(("BATON_LINUX_GUEST", guest::folder()?.display().to_string()));
     let variables = match suite.name {
         // The emulated host cannot build anything.
-        "emulated-kvm" => {
+        "emulated-kvm" => vec![linux()?],
+        "emulated-kvm-extra" => {
             let old_qemu = guest::pc::OLD_QEMU.folder(&guest::cache())?;
-            vec![
-                ("BATON_LINUX_GUEST", guest::folder()?.display().to_string()),
-                ("BATON_OLD_QEMU", old_qemu.display().to_string()),
-            ]
+            vec![linux()?, ("BATON_OLD_QEMU", old_qemu.display().to_string())]
         }
         "emulated-kernel-tls" => vec![
             ("EMULATED_SUITE", KERNEL_TLS_SUITE.into()),
@@ -71,7 +70,7 @@ fn run_host(tests: &[&Test], variables: &[(&str, String)]) -> anyhow::Result<()>
         .args(["bash", "-c", &script(&programs, tests)])
         .env("BATON_PROGRAMS", programs)
         .env("BATON_TEST_ALL", "1")
-        // The suite `kvm` outlasts the script's default limit.
+        // The suite `kvm-extra` outlasts the script's default limit.
         .env("EMULATED_SECONDS", "7000")
         // The larger samples would take hours.
         .env_remove("BATON_TIER")

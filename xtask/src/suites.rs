@@ -5,7 +5,7 @@ mod table;
 use anyhow::{Context, ensure};
 
 pub use self::table::{ALONE, QUICK, SUITES};
-use self::table::{CLUSTER, NEED_KVM, NOT_TESTS, RENAMED};
+use self::table::{CLUSTER, KVM_EXTRA, NEED_KVM, NOT_TESTS, RENAMED};
 use crate::test::compiled::Test;
 
 /// When a suite runs.
@@ -60,8 +60,8 @@ impl Suite {
 
     /// The xtask command line that runs the suite's tests, if it has any.
     pub fn test_task(&self, has_kvm: bool) -> Option<String> {
-        if self.tests == NEED_KVM && !has_kvm {
-            return Some("emulated kvm".into());
+        if [NEED_KVM, KVM_EXTRA].contains(&self.tests) && !has_kvm {
+            return Some(format!("emulated {}", self.name));
         }
         (!self.tests.is_empty()).then(|| format!("test --suite {}", self.name))
     }
@@ -146,7 +146,8 @@ fn problems(suites: &[Suite], tests: &[Test]) -> Vec<String> {
 }
 
 fn is_optional(test: &Test) -> bool {
-    test.is_ignored && matches(table::OPTIONAL_TESTS, &test.name)
+    let lists = [table::OPTIONAL_TESTS, KVM_EXTRA];
+    test.is_ignored && lists.iter().any(|list| matches(list, &test.name))
 }
 
 #[cfg(test)]
@@ -238,7 +239,10 @@ mod tests {
     #[test]
     fn required_suites_run_without_kvm() {
         for suite in SUITES.iter().filter(|suite| suite.tier == Tier::Required) {
-            let needs_kvm = NEED_KVM.iter().any(|name| matches(suite.tests, name));
+            let needs_kvm = NEED_KVM
+                .iter()
+                .chain(KVM_EXTRA)
+                .any(|name| matches(suite.tests, name));
             let is_emulated = suite.test_task(false) != suite.test_task(true);
             assert_eq!(needs_kvm, is_emulated, "{}", suite.name);
         }

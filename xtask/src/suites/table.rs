@@ -94,20 +94,24 @@ pub const CLUSTER: Suite = Suite {
     )
 };
 
-/// The tests that are skipped without /dev/kvm.
+/// The tests that are skipped without /dev/kvm, apart from [`KVM_EXTRA`].
 pub const NEED_KVM: Patterns = &[
-    "tests/tests/cluster::linux_guest",
-    "tests/tests/cluster::network",
-    "!tests/tests/cluster::network::ipv6_cluster_uses_its_migration_networks",
+    "tests/tests/cluster::network::tcp_connection_survives_migrations",
     "tests/tests/field::qemu::cpus::host_that_loses_kvm_loses_its_vm",
-    "tests/tests/field::qemu::hardware::under_kvm_a_guest_with_256_vcpus_migrates",
-    "tests/tests/field::qemu::hosts::migration_to_an_older_qemu_is_refused",
     "tests/tests/field::qemu::kvmclock",
     "vmm/tests/monitor::confinement",
     "vmm/tests/monitor::guest",
     "vmm/tests/monitor::linux::linux_boots_and_migrates",
     "vmm/tests/monitor::machine",
     "vmm/tests/monitor::storage::rekey_during_drain_prevents_quiet",
+];
+
+/// Ignored tests that need /dev/kvm, and would take a required suite past its time limit in emulated hosts.
+pub const KVM_EXTRA: Patterns = &[
+    "tests/tests/cluster::linux_guest",
+    "tests/tests/cluster::network::tcp_survives_round_trips_between_clusters",
+    "tests/tests/field::qemu::hardware::under_kvm_a_guest_with_256_vcpus_migrates",
+    "tests/tests/field::qemu::hosts::migration_to_an_older_qemu_is_refused",
 ];
 
 /// Tests that must not run beside others.
@@ -131,7 +135,7 @@ pub const NOT_TESTS: Patterns = &[
     "vmm/tests/monitor::confinement::the_attacker",
 ];
 
-/// The only tests that may be in optional suites alone. They need an emulated host, a special guest, or very long.
+/// With [`KVM_EXTRA`], the only tests that may be in optional suites alone. They need an emulated host, a special guest, or very long.
 pub const OPTIONAL_TESTS: Patterns = &[
     "migration-core/src::tls::tests::records",
     "tests/tests/cluster::cutover_failures",
@@ -149,13 +153,13 @@ pub const RENAMED: &[(&str, &str)] = &[
     ("emulated-left", "emulated-kvm"),
     ("emulated-sample", "emulated-machine"),
     ("file-restore", "field"),
-    ("linux-guest", "kvm"),
+    ("linux-guest", "kvm-extra"),
     ("matrix", "simulation"),
     ("mutants", "simulation"),
     ("oracle", "simulation"),
     ("redfish", "field"),
     ("remote-failures", "cutover"),
-    ("remote-trips", "kvm"),
+    ("remote-trips", "kvm-extra"),
     ("seeds", "simulation"),
     ("smb-rbd", "storage"),
     ("takeovers", "storage"),
@@ -289,7 +293,7 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         tests: NEED_KVM,
-        tasks: &["guest linux", "guest qemu-7.2"],
+        tasks: &["guest linux"],
         ..required("kvm", "the built-in VMM and QEMU under KVM, with Linux and open TCP connections; in emulated hosts without /dev/kvm")
     },
     Suite {
@@ -367,6 +371,8 @@ pub const SUITES: &[Suite] = &[
     tasks("acceptance-kvm", &["acceptance --kvm"], "a Linux guest under nested KVM and vhost-net"),
     tasks("packages", &["package --dev --check", "install-from-git"], "all package formats, and the demo after `cargo install --git`"),
     tasks("rdma", &["rdma"], "migration over Soft-RoCE in an emulated host; builds its tests with the `rdma` feature"),
+    Suite { tests: KVM_EXTRA, ..tasks("kvm-extra", &["guest linux", "guest qemu-7.2"], "256 vCPUs, an older QEMU, and Linux in and between clusters, under KVM") },
+    Suite { task_tests: KVM_EXTRA, ..tasks("emulated-kvm-extra", &["emulated kvm-extra"], "the tests of `kvm-extra` in emulated hosts, even with /dev/kvm") },
     Suite { task_tests: NEED_KVM, ..tasks("emulated-kvm", &["emulated kvm"], "the tests of `kvm` in emulated hosts, even with /dev/kvm") },
     Suite {
         task_tests: &[

@@ -147,7 +147,7 @@ fn a_guest_with_32_disks_and_jumbo_frames_migrates() -> anyhow::Result<()> {
     })
 }
 
-#[ignore = "starts 256 vCPUs: .ci/long qemu"]
+#[ignore = "starts 256 vCPUs: .ci/long kvm-extra"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn under_kvm_a_guest_with_256_vcpus_migrates() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("256_vcpus") {

@@ -137,7 +137,7 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
     cluster.does("vm export pc --run true").await.map(drop)
 }
 
-#[ignore = "unpacks a second QEMU: .ci/long qemu"]
+#[ignore = "unpacks a second QEMU: .ci/long kvm-extra"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migration_to_an_older_qemu_is_refused() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("from_an_old_qemu") {
