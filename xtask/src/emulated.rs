@@ -50,7 +50,10 @@ pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
     let hosts = cpus.min(tests.len());
     let ended: Vec<_> = std::thread::scope(|scope| {
         let threads = Vec::from_iter((0..hosts).map(|host| {
-            let share: Vec<&Test> = tests.iter().copied().skip(host).step_by(hosts).collect();
+            // The longest tests come first, so dealing back and forth evens out the shares.
+            let turns = (0..hosts).chain((0..hosts).rev()).cycle();
+            let dealt = tests.iter().zip(turns).filter(|(_, turn)| *turn == host);
+            let share: Vec<&Test> = dealt.map(|(test, _)| *test).collect();
             let variables = &variables;
             scope.spawn(move || run_host(&share, variables))
         }));
