@@ -137,7 +137,7 @@ fn run_with(args: &TestArgs, variables: &[(&'static str, &Path)]) -> anyhow::Res
         "no test matches; an ignored test also needs --ignored"
     );
     // Whole clusters take longest, so they start first.
-    selected.sort_by_key(|test| !test.name.starts_with("tests/tests/"));
+    selected.sort_by_key(|test| !test.is_end_to_end());
 
     let mut runner = args.runner(suite)?;
     let variables = variables.iter().map(|(name, path)| (*name, path.into()));
@@ -198,8 +198,12 @@ impl TestArgs {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         // The long tests boot Linux on emulated CPUs, and so compute more than they wait.
         let jobs = if is_long { cpus } else { cpus * JOBS_PER_CPU };
+        let jobs = self.jobs.map_or(jobs.min(JOBS_MAX), usize::from);
+        // The quick tier must also pass on a busy host, and has enough unit tests to run beside its few clusters.
+        let is_quick = !self.needs_root() && self.filters.is_empty();
         Ok(Runner {
-            jobs: self.jobs.map_or(jobs.min(JOBS_MAX), usize::from),
+            jobs,
+            clusters: if is_quick { cpus.div_ceil(2) } else { jobs },
             timeout: if is_long || self.ignored {
                 LONG_TIMEOUT
             } else {

@@ -12,6 +12,15 @@ use proto::admin::{
 use tests::bad_input::{change, ensure_undisturbed};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
+/// Returns a VM whose memory copy converges quickly even on a busy host.
+fn light(name: &str) -> TestVm {
+    TestVm {
+        working_set_mib: 8,
+        dirty_mib_s: 1,
+        ..TestVm::small(name)
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(2)).await?;
@@ -66,7 +75,7 @@ async fn vm_migrates_back_and_forth_intact() -> anyhow::Result<()> {
 async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(2)).await?;
     for name in ["vm-a", "vm-b", "vm-c"] {
-        cluster.create(&TestVm::small(name)).await?;
+        cluster.create(&light(name)).await?;
     }
     let node = cluster.vm("vm-a").await?.node;
     let mut api = cluster.api().await?;
@@ -128,7 +137,7 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
 
 async fn failover_of(leader_dies: bool) -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
-    cluster.create(&TestVm::small("vm-a")).await?;
+    cluster.create(&light("vm-a")).await?;
     let leader = cluster.leader().await?;
     let victim = if leader_dies {
         leader

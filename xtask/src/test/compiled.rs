@@ -20,6 +20,11 @@ pub struct Test {
 }
 
 impl Test {
+    /// Whether the test belongs to those that run whole clusters.
+    pub fn is_end_to_end(&self) -> bool {
+        self.name.starts_with("tests/tests/")
+    }
+
     /// The name by which the test's binary knows it.
     pub fn local_name(&self) -> &str {
         self.name.split_once("::").map_or("", |(_, local)| local)

@@ -20,6 +20,8 @@ const SHOWN_LINES: usize = 150;
 pub struct Runner {
     /// The number of tests that run at once.
     pub jobs: usize,
+    /// How many of them may be end-to-end tests, each of which runs dozens of busy threads.
+    pub clusters: usize,
     /// The time after which a test counts as hung.
     pub timeout: Duration,
     pub variables: Vec<(&'static str, OsString)>,
@@ -59,13 +61,15 @@ impl Runner {
     fn run_at_once<'a>(
         &self,
         jobs: usize,
-        tests: Vec<&'a Test>,
+        mut waiting: Vec<&'a Test>,
     ) -> anyhow::Result<Vec<(&'a Test, Outcome)>> {
-        let (mut waiting, mut running) = (tests.into_iter(), Vec::new());
+        let mut running: Vec<Running> = Vec::new();
         let mut outcomes = Vec::new();
         loop {
-            for test in waiting.by_ref().take(jobs - running.len()) {
-                running.push(self.start(test)?);
+            while running.len() < jobs
+                && let Some(at) = next(&waiting, running.iter().map(|it| it.test), self.clusters)
+            {
+                running.push(self.start(waiting.remove(at))?);
             }
             if running.is_empty() {
                 return Ok(outcomes);
@@ -138,6 +142,18 @@ impl Runner {
     }
 }
 
+/// Returns the position of the first waiting test that may start.
+fn next<'a>(
+    waiting: &[&Test],
+    running: impl Iterator<Item = &'a Test>,
+    clusters: usize,
+) -> Option<usize> {
+    let has_room = running.filter(|test| test.is_end_to_end()).count() < clusters;
+    waiting
+        .iter()
+        .position(|test| has_room || !test.is_end_to_end())
+}
+
 fn judge(succeeded: bool, output: &str, log: &Path) -> Outcome {
     // A binary also succeeds if it finds no test of that name, or if the test calls `exit(0)`.
     if !succeeded || !output.contains("test result: ok. 1 passed") {
@@ -186,6 +202,7 @@ echo "test result: ok. 1 passed"
         }));
         let runner = Runner {
             jobs: 2,
+            clusters: 1,
             timeout,
             variables: Vec::new(),
             logs: path("logs"),
@@ -216,5 +233,19 @@ echo "test result: ok. 1 passed"
     fn a_hung_test_fails() {
         let (outcomes, _) = run(&["hangs"], Duration::ZERO);
         assert!(matches!(outcomes[..], [Outcome::Failed { .. }]));
+    }
+
+    #[test]
+    fn other_tests_overtake_clusters_beyond_the_limit() {
+        let [cluster, unit] = ["tests/tests/cluster::a", "cli/src::b"].map(|name| Test {
+            name: name.into(),
+            is_ignored: false,
+            program: PathBuf::new(),
+            package: PathBuf::new(),
+        });
+        let beside = |running: &Test, waiting: &[&Test]| next(waiting, [running].into_iter(), 1);
+        assert_eq!(beside(&unit, &[&cluster, &unit]), Some(0));
+        assert_eq!(beside(&cluster, &[&cluster, &unit]), Some(1));
+        assert_eq!(beside(&cluster, &[&cluster]), None);
     }
 }
