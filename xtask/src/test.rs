@@ -20,7 +20,7 @@ use crate::{build, edges, guest, layers};
 
 /// Appears in the reason of a test that was skipped for lack of KVM.
 const KVM: &str = "/dev/kvm";
-/// Cluster tests mostly wait, so two tests share each CPU.
+/// Many quick tests wait for I/O or timers, so two share each CPU.
 const JOBS_PER_CPU: usize = 2;
 /// Limits the memory and the disk traffic of the clusters on a large machine.
 const JOBS_MAX: usize = 12;
@@ -45,7 +45,7 @@ pub struct TestArgs {
     /// Fail if a test is skipped for any reason but a missing /dev/kvm. --all and --suite imply this.
     #[arg(long)]
     no_skips: bool,
-    /// Run this many tests at once [default: two for each CPU].
+    /// Run this many tests at once [default: one for each CPU, or two in the quick tier].
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
     /// Has no effect.
@@ -196,11 +196,12 @@ impl TestArgs {
             variables.push(("BATON_TIER", "long".into()));
         }
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        // The long tests boot Linux on emulated CPUs, and so compute more than they wait.
-        let jobs = if is_long { cpus } else { cpus * JOBS_PER_CPU };
-        let jobs = self.jobs.map_or(jobs.min(JOBS_MAX), usize::from);
         // The quick tier must also pass on a busy host, and has enough unit tests to run beside its few clusters.
         let is_quick = !self.needs_root() && self.filters.is_empty();
+        // Most other tests run a cluster. All guests share one control group, which under cgroup v1 may weigh no more
+        // than one thread of a daemon, so more clusters than CPUs starve them.
+        let jobs = if is_quick { cpus * JOBS_PER_CPU } else { cpus };
+        let jobs = self.jobs.map_or(jobs.min(JOBS_MAX), usize::from);
         Ok(Runner {
             jobs,
             clusters: if is_quick { cpus.div_ceil(2) } else { jobs },
