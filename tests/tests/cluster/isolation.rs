@@ -206,7 +206,8 @@ async fn migration_survives_a_link_failure() -> anyhow::Result<()> {
         "--to",
         &to,
     ];
-    let asked = cluster.ctl(&ask).await?.ended(0)?.json()?;
+    // The watch reads the source's own state, which could lag behind a request to another node.
+    let asked = cluster.ctl_at(&from, &ask).await?.ended(0)?.json()?;
     let id = asked["id"].as_str().context("its id")?.to_owned();
 
     let until = async |what: &str, seen: fn(&MigrationView) -> bool| {
