@@ -330,16 +330,14 @@ impl World {
 
     /// Deletes every file that the cluster lists as unused, and waits until all deletions have ended.
     pub fn delete_unused_files(&mut self) -> anyhow::Result<()> {
-        let client = &self.cluster.client;
+        let (client, mut administrator) = (&self.cluster.client, Administrator::default());
         for volume in self.cluster.stores().into_keys() {
             client.eventually(|| {
                 let mut unused = client.list(&format!("volume files {volume}"))?;
                 unused.retain(|file| !matches!(text(file, "state"), "disk" | "image"));
                 for file in unused.iter().filter(|file| file["state"] != "deleting") {
-                    client.attempt(&format!(
-                        "volume delete-file {volume} {}",
-                        text(file, "path")
-                    ))?;
+                    let line = format!("volume delete-file {volume} {}", text(file, "path"));
+                    administrator.attempt(client, &line, "", Choice::KeepVm)?;
                 }
                 ensure!(unused.is_empty(), "{volume} keeps {}", Value::from(unused));
                 Ok(())

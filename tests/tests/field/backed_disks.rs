@@ -220,3 +220,27 @@ async fn linked_disk_survives_the_trash_and_is_flattened_by_a_live_move() -> any
     site.wait_until_filled("web").await?;
     site.counts("web").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn map_of_a_missing_disk_can_be_deleted_as_advised() -> anyhow::Result<()> {
+    let Some(site) = Site::start("backed_disks", Setup::default()).await? else {
+        return Ok(());
+    };
+    let cluster = &site.cluster;
+    let create = format!("vm create web {CREATE} --linked --no-start");
+    cluster.does(&create).await?;
+    let disk = cluster.vm("web").await?.disks.remove(0).path;
+    cluster.does("-y vm delete web --keep-disks").await?;
+    let files = cluster.does("volume files vol-a").await?;
+    let map = files.split_whitespace().find(|it| it.ends_with(".fill"));
+    let delete_map = format!("-y volume delete-file vol-a {}", map.context("no map")?);
+    cluster.refuses(&delete_map, "with that disk").await?;
+
+    fs::remove_file(cluster.local.nfs_root().join(&disk))?;
+    let advice = format!("volume delete-file vol-a {disk}");
+    cluster.refuses(&delete_map, &advice).await?;
+    cluster.does(&format!("-y {advice}")).await?;
+    let delete_image = async || Ok(cluster.does("-y image delete base").await.ok());
+    wait_until("the release of the image", delete_image).await?;
+    site.wait_until_backing_files_are_gone().await
+}

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::remote::RemoteCommand;
-use cluster_model::replicated::state::split_map_path;
 use cluster_model::{ClusterState, Command, FenceClass, Outcome, Token, Vm, Volume};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
@@ -458,15 +457,8 @@ impl AdminService {
         } else {
             None
         };
-        if let Some((disk, _)) = split_map_path(&request.path).filter(|_| !request.keep)
-            && state.is_unknown_file(volume.id, disk)
-            && disks.iter().any(|file| file.path == disk)
-        {
-            let message = format!(
-                "{} is the block map of {disk}, and is deleted with that disk",
-                request.path
-            );
-            return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
+        if !request.keep {
+            block_maps::check_deletion(&state, volume, &request.path, &disks)?;
         }
         let map = block_maps::map_to_adopt(&state, volume.id, &request.path, &disks)?;
         let Some(disk) = disks

@@ -1,8 +1,8 @@
-//! Finds the block map that must be adopted together with a disk file.
+//! Keeps a block map with its disk file when either is adopted or deleted.
 
 use cluster_model::replicated::level::TEMPLATES;
 use cluster_model::replicated::state::split_map_path;
-use cluster_model::{ClusterState, VolumeId};
+use cluster_model::{ClusterState, Volume, VolumeId};
 use proto::broker::ListedDisk;
 use tonic::{Code, Status};
 
@@ -28,6 +28,33 @@ pub(super) fn map_to_adopt(
         return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
     }
     Ok(map)
+}
+
+/// Refuses to delete a map apart from its disk, in the cases that depend on the volume's `files`. The log checks the rest.
+pub(super) fn check_deletion(
+    state: &ClusterState,
+    volume: &Volume,
+    path: &str,
+    files: &[ListedDisk],
+) -> Result<(), Status> {
+    let Some((disk, _)) = split_map_path(path) else {
+        return Ok(());
+    };
+    let exists = files.iter().any(|file| file.path == disk);
+    if exists && state.is_unknown_file(volume.id, disk) {
+        let message = format!("{path} is the block map of {disk}, and is deleted with that disk");
+        return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
+    }
+    // `volume files` omits a missing disk, so the administrator could not guess this step.
+    let recorded = state.leftover_with_map(volume.id, path);
+    if !exists && recorded.is_some_and(|it| it.keep && it.trash.is_none()) {
+        let message = format!(
+            "{path} is the block map of the kept disk {disk}, which is missing; to give up both, run: clusterctl volume delete-file {} {disk}",
+            volume.name
+        );
+        return Err(status(Code::InvalidArgument, "E-SPEC", message));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
