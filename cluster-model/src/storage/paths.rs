@@ -25,6 +25,9 @@ use crate::scheduling::placement::best_node_in;
 /// The time that a path must be down before its VMs restart elsewhere. A restart loses their memory, whereas a short
 /// outage loses nothing.
 pub const PATIENCE_MS: u64 = 20_000;
+/// Replaces [`PATIENCE_MS`] for a redirected path. If a write was in flight, I/O resumes only after a re-key, with its
+/// eviction on a LUN and its settle time.
+const REDIRECTED_PATIENCE_MS: u64 = 2 * PATIENCE_MS;
 /// The limit on VMs released per check.
 const AT_ONCE: usize = 64;
 
@@ -52,7 +55,7 @@ impl Paths {
         let late: BTreeSet<&(NodeId, VolumeId)> = self
             .cut_ms
             .iter()
-            .filter(|(_, since)| steady_ms.saturating_sub(**since) >= PATIENCE_MS)
+            .filter(|(path, since)| steady_ms.saturating_sub(**since) >= patience_ms(state, **path))
             .map(|(way, _)| way)
             .collect();
         if late.is_empty() || state.scheduling.disarmed.is_some() {
@@ -94,6 +97,13 @@ impl Paths {
             fleet.promise_start(vm, choice.node);
         }
         commands
+    }
+}
+
+fn patience_ms(state: &ClusterState, (node, volume): (NodeId, VolumeId)) -> u64 {
+    match state.volumes.get(&volume) {
+        Some(volume) if volume.redirected.contains_key(&node) => REDIRECTED_PATIENCE_MS,
+        _ => PATIENCE_MS,
     }
 }
 

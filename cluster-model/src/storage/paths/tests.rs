@@ -56,6 +56,21 @@ fn vms_leave_a_cut_off_node_after_a_delay() {
 }
 
 #[test]
+fn redirected_vm_gets_time_for_a_rekey() {
+    let mut world = World::new(3, 1_024);
+    let vm = world.running("a", 64, S);
+    let (mut paths, mut redirects) = (Paths::default(), redirects::Redirects::default());
+    for at_ms in (0..REDIRECTED_PATIENCE_MS).step_by(1_000) {
+        for change in redirects.look(&world.state, &heard(&[1]), at_ms) {
+            world.done(change.command(|| "0f".repeat(32)));
+        }
+        assert_eq!(paths.look(&world.state, &heard(&[1]), at_ms), Vec::new());
+    }
+    let now = paths.look(&world.state, &heard(&[1]), REDIRECTED_PATIENCE_MS);
+    assert_eq!(left(&now), [vm]);
+}
+
+#[test]
 fn server_outage_moves_no_vm() {
     let mut world = World::new(3, 1_024);
     world.running("a", 64, S);
