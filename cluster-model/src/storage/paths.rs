@@ -63,14 +63,13 @@ impl Paths {
         }
         let stands = |vm: &&Vm| {
             vm.ownership.owner.is_some_and(|owner| {
-                let mut disks = vm.disks.iter();
                 let load = observed.nodes.get(&owner);
                 // A responding disk overrides the volume probe, which may be wrong.
                 let served = load.is_some_and(|load| load.served.contains(&vm.id));
                 !vm.leaves
                     && !served
                     && state.may_leave(vm)
-                    && disks.any(|disk| late.contains(&(owner, disk.volume)))
+                    && volumes_of(state, vm).any(|volume| late.contains(&(owner, volume)))
             })
         };
         let mut fleet = Fleet::new(state, observed, Count::Open);
@@ -98,6 +97,13 @@ impl Paths {
         }
         commands
     }
+}
+
+/// Lists the volumes without which a VM's disk I/O stalls: those of its disks, and of the images that they still read.
+fn volumes_of<'s>(state: &'s ClusterState, vm: &'s Vm) -> impl Iterator<Item = VolumeId> + 's {
+    let images =
+        (vm.disks.iter()).filter_map(|disk| state.images.get(&disk.backing.as_ref()?.image));
+    (vm.disks.iter().map(|disk| disk.volume)).chain(images.map(|image| image.volume))
 }
 
 fn patience_ms(state: &ClusterState, (node, volume): (NodeId, VolumeId)) -> u64 {

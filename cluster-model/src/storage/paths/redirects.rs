@@ -10,6 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::volumes_of;
 use crate::feature_levels::REDIRECTS;
 use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
@@ -206,8 +207,8 @@ impl Redirects {
         let mut moves = Vec::new();
         let lives_behind = |vm: &&Vm| {
             let owner = vm.ownership.owner.filter(|_| vm.ownership.activated);
-            let mut disks = vm.disks.iter();
-            owner.is_some_and(|owner| disks.any(|disk| long.contains(&(owner, disk.volume))))
+            let mut volumes = volumes_of(state, vm);
+            owner.is_some_and(|owner| volumes.any(|volume| long.contains(&(owner, volume))))
         };
         for vm in state.vms.values().filter(lives_behind) {
             let asked = self.asked_ms.get(&vm.id);
@@ -241,14 +242,14 @@ impl Redirects {
     }
 }
 
-/// Returns whether the node owns or is receiving a VM with a disk on the volume.
+/// Returns whether the node owns or is receiving a VM that uses the volume.
 fn needs(state: &ClusterState, node: NodeId, volume: VolumeId) -> bool {
     let coming = |vm: &Vm| {
         let migration = state.active_migration(vm.id);
         migration.is_some_and(|migration| migration.to == node)
     };
     state.vms.values().any(|vm| {
-        vm.disks.iter().any(|disk| disk.volume == volume)
+        volumes_of(state, vm).any(|used| used == volume)
             && (vm.ownership.owner == Some(node) || coming(vm))
     })
 }

@@ -488,3 +488,44 @@ fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
     let expected = format!("to release it, attach the kept file {path} on");
     assert!(refused.to_string().contains(&expected), "{refused}");
 }
+
+#[test]
+fn lost_path_to_an_image_gets_every_remedy() {
+    use crate::storage::paths::Paths;
+    use crate::storage::paths::redirects::{ALONE_MS, REDIRECTED_MS, Redirects};
+
+    for source in [linked(), filled()] {
+        let mut world = world();
+        world.done(Command::AddVolume {
+            name: name("library"),
+            url: "nfs://10.0.0.9/library".into(),
+            uuid: "library".into(),
+            fence: FenceClass::GidToken,
+            settle_ms: 0,
+            size_bytes: 1 << 30,
+            nodes: Default::default(),
+            tls_ca: None,
+        });
+        let library = VolumeId(world.state.applied.0);
+        import(&mut world, library);
+        let vm = create(&mut world, source);
+        run(&mut world, vm);
+        let mut observed = Observed::default();
+        observed.nodes.entry(NodeId(2)).or_default();
+        let load = observed.nodes.entry(NODE).or_default();
+        load.volumes_down.insert(library);
+
+        let (mut redirects, mut paths) = (Redirects::default(), Paths::default());
+        redirects.look(&world.state, &observed, 0);
+        let change = redirects.look(&world.state, &observed, ALONE_MS).remove(0);
+        assert_eq!((change.volume, change.through), (library, Some(NodeId(2))));
+        world.done(change.command(|| "0f".repeat(32)));
+
+        redirects.leave(&world.state, &observed, 0);
+        let moves = redirects.leave(&world.state, &observed, REDIRECTED_MS);
+        assert!(matches!(moves[..], [Command::QueueMigration { .. }]));
+        paths.look(&world.state, &observed, 0);
+        let restarts = paths.look(&world.state, &observed, REDIRECTED_MS);
+        assert!(matches!(restarts[..], [Command::GiveUp { .. }]));
+    }
+}
