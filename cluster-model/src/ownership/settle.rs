@@ -31,7 +31,7 @@ const TIMES: u64 = 10;
 pub struct Settle {
     /// The time to wait.
     pub ms: u64,
-    /// Ten times the VM's p99.9 WRITE latency, before the cap.
+    /// Ten times the VM's p99.9 WRITE latency, before the cap; 0 if the claims drain the earlier writes.
     pub measured_ms: u64,
 }
 
@@ -66,6 +66,11 @@ impl Volume {
         self.settle_ms
             .max(settings.settle_ms_min)
             .max(SETTLE_MS_MIN)
+    }
+
+    /// Whether a claim is acknowledged only after the earlier writes have ended, so that their latency is irrelevant.
+    fn claim_drains_writes(&self) -> bool {
+        self.kind().needs_broker() && self.fence.is_enforced()
     }
 
     /// The wait after a claim. A LUN server settles before it acknowledges the claim.
@@ -131,7 +136,15 @@ impl ClusterState {
             .unwrap_or(0)
             .max(self.settings.settle_ms_min)
             .max(SETTLE_MS_MIN);
-        let measured_ms = times(write_latency_p999_us);
+        let is_drained = vm.reserved_disks().all(|disk| {
+            let volume = self.volumes.get(&disk.volume);
+            volume.is_some_and(Volume::claim_drains_writes)
+        });
+        let measured_ms = if is_drained {
+            0
+        } else {
+            times(write_latency_p999_us)
+        };
         Settle {
             ms: u64::from(promised).max(measured_ms.min(u64::from(MEASURED_MS_MAX))),
             measured_ms,

@@ -87,3 +87,26 @@ fn setting_and_volume_share_one_maximum() {
         assert_eq!(error.setting, "settle_ms_min");
     }
 }
+
+#[test]
+fn slow_write_counts_only_where_a_claim_does_not_drain() {
+    use crate::replicated::state::FenceClass;
+
+    for (url, fence, expected_ms) in [
+        ("nfs://server/vms", FenceClass::GidToken, 120_000),
+        ("smb://server/vms", FenceClass::None, 120_000),
+        ("smb://server/vms", FenceClass::SmbSession, 1_000),
+        ("rbd:vms", FenceClass::RbdBlocklist, 1_000),
+        ("lun:/dev/sdb", FenceClass::Reservation, 1_000),
+    ] {
+        let mut world = World::new(1, 1024);
+        let vm = world.create("a", 64);
+        for volume in world.state.volumes.values_mut() {
+            (volume.url, volume.fence) = (url.into(), fence);
+        }
+        let settle = world.state.settle(world.vm(vm), 12_000_000);
+        assert_eq!(settle.ms, expected_ms, "{url}");
+        let to_start = world.state.settle_to_start(world.vm(vm), 12_000_000);
+        assert!(to_start.ms >= u64::from(storage_lease::WAIT_MS), "{url}");
+    }
+}
