@@ -74,10 +74,13 @@ impl SessionServer {
         let pool = Arc::new(Pool::new(matches!(url, SessionUrl::Smb(_))));
         let tidied = pool.clone();
         let tidying = host_util::spawn(async move {
-            loop {
-                tokio::time::sleep(TIDY_INTERVAL).await;
-                tidied.tidy().await;
-            }
+            let tidy = async {
+                loop {
+                    tokio::time::sleep(TIDY_INTERVAL).await;
+                    tidied.tidy().await;
+                }
+            };
+            futures::future::join(tidy, tidied.retry_refusals()).await.1
         });
         SessionServer {
             url,

@@ -50,6 +50,8 @@ mod tree;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use self::status::may_lock_account;
+
 /// A share, and the account for it.
 #[derive(Clone)]
 pub struct SmbConfig {

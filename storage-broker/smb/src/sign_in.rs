@@ -240,8 +240,7 @@ impl Setup<'_> {
         match status::rejection(status) {
             _ if status == expected => Ok(()),
             Some(cause) => Err(self.rejected(cause)),
-            None if status == NtStatus::ACCESS_DENIED => Err(self
-                .rejected("access is denied; check that the account may sign in from the network")),
+            None if status == NtStatus::ACCESS_DENIED => Err(self.rejected(status::DENIED_ACCESS)),
             None => Err(StoreError::Unavailable(format!(
                 "{server} could not check the account ({status}); check that it can reach a domain controller"
             ))),

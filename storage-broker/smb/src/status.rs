@@ -23,6 +23,21 @@ pub(crate) const EXPIRED_PASSWORD: &str =
     "the password has expired; set a new one, and update the volume's credentials";
 pub(crate) const RESTRICTED_ACCOUNT: &str =
     "a policy forbids this sign-in; check the account's logon hours, workstations and rights";
+pub(crate) const DENIED_ACCESS: &str =
+    "access is denied; check that the account may sign in from the network";
+
+/// Whether a refused sign-in may count towards a lockout. It takes the message, because the cluster's log has no more.
+///
+/// Servers count wrong secrets. The refusals here are about the account's state, and can end at any time.
+pub fn may_lock_account(refusal: &str) -> bool {
+    let harmless = [
+        DISABLED_ACCOUNT,
+        EXPIRED_ACCOUNT,
+        RESTRICTED_ACCOUNT,
+        DENIED_ACCESS,
+    ];
+    !harmless.iter().any(|cause| refusal.contains(cause))
+}
 
 /// Whether the server no longer knows the session or the share.
 pub(crate) fn ends_session(status: NtStatus) -> bool {

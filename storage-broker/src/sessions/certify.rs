@@ -20,13 +20,15 @@ const ABANDONED_S: u64 = 3600;
 pub(super) type Checks = Vec<(bool, String)>;
 
 /// Performs up to `swaps` takeovers, and returns the checks of the last one. Fails if the test could not run.
+///
+/// The caller has just signed in, so a suspension that the log has yet to lift does not apply.
 pub(super) async fn run(pool: &Pool, swaps: u32) -> Result<Checks> {
     let now = SystemTime::UNIX_EPOCH
         .elapsed()
         .unwrap_or_default()
         .as_secs();
     let name = format!("{PREFIX}{now}-{:08x}", rand::random::<u32>());
-    let setup_session = pool.sign_in(false).await?.session;
+    let setup_session = pool.sign_in(true).await?.session;
     let (size_bytes, token) = ((WRITERS * BLOCK_BYTES) as u64, 1);
     let draft = setup_session
         .create(NewFile::Disk { size_bytes, token })
@@ -76,7 +78,7 @@ async fn take(session: &dyn Session, file: &mut dyn File, name: &str, token: u32
 }
 
 async fn swap(pool: &Pool, name: &str, token: u32) -> Result<Checks> {
-    let (old, new) = (pool.sign_in(false).await?, pool.sign_in(false).await?);
+    let (old, new) = (pool.sign_in(true).await?, pool.sign_in(true).await?);
     let mut holder = old.session.open(name, true).await?;
     let mut taker = new.session.open(name, true).await?;
     take(&*old.session, &mut *holder, name, token).await?;

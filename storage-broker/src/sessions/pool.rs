@@ -9,10 +9,13 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use host_util::lock::MutexExt;
 use session_store::{Result, Session, Storage, StoreError};
+use smb_store::may_lock_account;
 use storage_disk::volume::{IDENTITY_BYTES_MAX, IDENTITY_FILE, Identity};
 
 /// The pause after a refused sign-in. Active Directory forgets failed attempts after 30 minutes by default.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(35 * 60);
+/// The pause after a refusal that cannot lock the account.
+const HARMLESS_PAUSE: Duration = Duration::from_secs(3);
 /// The time for which another failure also answers the next callers.
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// The time for which a VM's unused session stays, because the next step of a start or merge needs it again.
@@ -69,6 +72,7 @@ struct State {
     storage: Result<Arc<dyn Storage>>,
     account: u64,
     policy: Policy,
+    /// The end of the pause after a refused sign-in, and the reason.
     refusal: Option<(Instant, String)>,
     sessions: HashMap<Purpose, Entry>,
 }
@@ -196,13 +200,16 @@ impl Pool {
     fn storage(&self, is_requested: bool) -> Result<(Arc<dyn Storage>, u64)> {
         let state = self.state.locked();
         let refusal = state.refusal.as_ref();
-        let refusal = refusal.filter(|(at, _)| at.elapsed() < REFUSAL_PAUSE);
+        let refusal = refusal.filter(|(until, _)| Instant::now() < *until);
         let refusal = refusal.map(|(_, why)| why.as_str());
         if refusal.is_some() && !is_requested {
             // The first report may not have reached the log.
             state.report(refusal);
         }
         match refusal.or(state.policy.suspension.as_deref()) {
+            Some(why) if !is_requested && !may_lock_account(why) => {
+                Err(StoreError::Rejected(why.into()))
+            }
             Some(why) if !is_requested => Err(StoreError::Rejected(format!(
                 "{why}; sign-ins are suspended until `clusterctl volume set` changes the credentials, or `clusterctl volume check` succeeds"
             ))),
@@ -239,7 +246,12 @@ impl Pool {
         match error {
             _ if state.account != account || !self.can_lock_account => {}
             Some(StoreError::Rejected(why)) => {
-                state.refusal = Some((Instant::now(), why.clone()));
+                let pause = if may_lock_account(why) {
+                    REFUSAL_PAUSE
+                } else {
+                    HARMLESS_PAUSE
+                };
+                state.refusal = Some((Instant::now() + pause, why.clone()));
                 state.report(Some(why));
             }
             Some(_) => {}
@@ -250,8 +262,18 @@ impl Pool {
         }
     }
 
+    /// Tries a refused account whenever that is allowed. The other nodes wait for this one, even if it needs no session.
+    pub(super) async fn retry_refusals(&self) {
+        loop {
+            tokio::time::sleep(HARMLESS_PAUSE).await;
+            let is_refused = self.state.locked().policy.is_refused;
+            if is_refused && let Err(error) = self.sign_in(false).await {
+                tracing::debug!(%error, "cannot sign in yet");
+            }
+        }
+    }
+
     pub(super) async fn tidy(&self) {
-        // This is also the refused node's next attempt, if it needs no session for anything else.
         let tidied = async {
             self.sign_in(false).await?;
             self.storage(false)?.0.tidy().await

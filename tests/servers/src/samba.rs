@@ -132,6 +132,12 @@ impl Samba {
         self.site.run(&["smbpasswd", "-c", &config, "-d", USER]);
     }
 
+    /// Enables the account of [`USER`] again.
+    pub fn enable_account(&self) {
+        let config = self.site.file("smb.conf");
+        self.site.run(&["smbpasswd", "-c", &config, "-e", USER]);
+    }
+
     /// Kills the server if it runs, and starts it on the same port.
     pub fn crash_and_restart(&mut self) {
         self.stop();

@@ -6,7 +6,7 @@ messages! {
     LimitAccount "volume's credentials (bytes)"
     AccountSet(volume) "{volume} has new credentials"
     AccountRefused(volume, node, reason)
-        "the server of {volume} refused the sign-in of {node}: {reason}. Further attempts are suspended, so that the account is not locked. Enter the current credentials with `clusterctl volume set {volume} --user NAME` or `--keytab FILE`, or try again with: clusterctl volume check {volume}"
+        "the server of {volume} refused the sign-in of {node}: {reason}. Attempts that could lock the account are suspended. Enter the current credentials with `clusterctl volume set {volume} --user NAME` or `--keytab FILE`, or try again with: clusterctl volume check {volume}"
     AccountAccepted(volume) "the server of {volume} accepts the account again"
 
     // apply/certification.rs
