@@ -6,7 +6,8 @@ use std::sync::Arc;
 use cluster_model::storage::lun::{FoundFile, LunFileId, SegmentSet};
 use cluster_model::{DEVICE_DISK, Token};
 use lun_layout::{
-    Attributes, BlockSize, Device, FileId, Identity, Lun, LunError, Pool, Reader, Segment, Writer,
+    Attributes, BlockSize, Buffer, Device, FileId, Identity, Lun, LunError, Pool, Reader, Segment,
+    Writer,
 };
 use uuid::Uuid;
 
@@ -63,6 +64,14 @@ impl Content {
             Format::Layout(identity) => Content::Layout(Lun::open(device, identity)?),
             Format::Whole => Content::Whole(device),
         })
+    }
+
+    /// Checks that the device answers, and that it still has this volume's label if it had one.
+    pub(crate) fn check(&self) -> Result<()> {
+        match self {
+            Content::Layout(lun) => Ok(lun.check_identity()?),
+            Content::Whole(device) => Ok(device.read_at(&mut Buffer::zeroed(4096), 0)?),
+        }
     }
 
     fn lun(&self) -> Result<&Lun> {

@@ -30,6 +30,10 @@ pub enum ServerError {
         "the array has not kept this host's key or the reservation; check it with: sg_persist --read-full-status DEVICE"
     )]
     NotRegistered,
+    #[error(
+        "the array refuses this host's writes ({0}); check that the LUN is mapped read-write, and the host's keys: sg_persist --read-full-status DEVICE"
+    )]
+    WritesRefused(io::Error),
     #[error("the array has not removed the keys of evicted hosts")]
     NotPreempted,
     #[error(

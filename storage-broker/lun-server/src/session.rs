@@ -31,7 +31,7 @@ pub(crate) struct Session {
     pub(crate) key: HostKey,
     pub(crate) gate: Arc<Gate>,
     runtime: &'static dyn Runtime,
-    content: Content,
+    pub(crate) content: Content,
     ledger: Arc<dyn Ledger>,
     views: watch::Receiver<View>,
     slots: Mutex<BTreeMap<LunFileId, Arc<Slot>>>,

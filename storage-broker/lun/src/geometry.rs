@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The unit in which files get space.
 pub const SEGMENT_BYTES: u64 = 32 << 20;
-/// The offset of 1 MiB that holds nothing, where a fence test may write.
+/// The offset of 1 MiB that holds nothing, where any host may test a write.
 pub const SCRATCH_OFFSET: u64 = 8 << 20;
 /// The offset of 4 MiB in which hosts write their heartbeats.
 pub const HEARTBEATS_OFFSET: u64 = 16 << 20;

@@ -105,6 +105,15 @@ impl Lun {
         Ok(segments)
     }
 
+    /// Checks that the device still holds this volume, normally with one read.
+    pub fn check_identity(&self) -> Result<()> {
+        match Label::read_copy(&*self.device, 0).and_then(|label| label.of(self.identity)) {
+            Ok(_) => Ok(()),
+            Err(error @ LunError::Io(_)) => Err(error),
+            Err(_) => self.read_segment_count().map(drop),
+        }
+    }
+
     /// Reads the number of formatted segments from the label, and checks the LUN's identity.
     pub fn read_segment_count(&self) -> Result<u32> {
         let label = Label::read(&*self.device)?.of(self.identity)?;

@@ -117,6 +117,19 @@ impl Array {
         self.set_link(host, Link::Up, "running");
     }
 
+    /// Refuses the host's writes with RESERVATION CONFLICT, although it stays registered.
+    pub fn refuse_writes(&self, host: &str) {
+        self.set_link(host, Link::RefusesWrites, "running");
+    }
+
+    /// Exchanges the contents of the first two LUNs, as when an administrator reuses a LUN number.
+    pub fn swap_luns(&self) {
+        self.target.with(|state| {
+            let (first, others) = state.luns.split_at_mut(1);
+            std::mem::swap(&mut first[0].file, &mut others[0].file);
+        });
+    }
+
     /// Makes the host log in again, which keeps its registrations.
     pub fn reconnect(&self, host: &str) {
         self.raise_attention(self.index_of(host), Failure::NEXUS_LOST);

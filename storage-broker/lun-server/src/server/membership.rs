@@ -4,12 +4,13 @@
 //! host always drains its gate, registers, confirms its key with the log, and only then opens the gate.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::storage::lun::{HostKey, LunStep};
 use host_util::lock::MutexExt;
-use lun_layout::{Buffer, Lun, LunError};
+use lun_layout::{Buffer, Lun, LunError, SCRATCH_OFFSET};
 
 use super::{Absence, Shared};
 use crate::array::{Array, Registrations};
@@ -21,13 +22,25 @@ use crate::session::Session;
 
 /// The interval between checks of the paths, and between attempts to join.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Every so many checks also read the keys, in case the array has lost them.
+/// Every so many checks also read the keys, in case the array has lost them, and test a write.
 const CHECKS_PER_READ: u32 = 20;
 
 pub(super) fn registering() -> Absence {
     Absence {
         reason: "this host is registering with the LUN".into(),
         is_unreachable: false,
+    }
+}
+
+/// Tests a write, because an array can answer a host's reads and list its key, yet refuse its writes.
+///
+/// The write bypasses the gate, since it does no harm if it lands late. A full array is no fault of this host.
+fn test_write(array: &dyn Array) -> Result<()> {
+    match array.write_at(&Buffer::zeroed(4096), SCRATCH_OFFSET) {
+        Err(error) if error.kind() != ErrorKind::StorageFull => {
+            Err(ServerError::WritesRefused(error))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -165,8 +178,17 @@ impl Shared {
                 self.runtime.sleep(view.settle).await;
             }
         }
+        if self.writes_layout() {
+            let array = session.gate.array.clone();
+            self.checked(self.runtime.blocking(move || test_write(&*array)))
+                .await?;
+        }
         session.gate.open(view.settle);
         Ok(session)
+    }
+
+    fn writes_layout(&self) -> bool {
+        self.format != Format::Whole && !self.is_read_only
     }
 
     /// Works under the session until the host has to register again.
@@ -188,27 +210,38 @@ impl Shared {
         }
     }
 
-    /// Checks the device, and reports its size. Returns when a path needs a registration.
+    /// Checks the device, and reports its size. Returns when a path needs a registration, or the device is another LUN.
     async fn watch_paths(&self, session: &Session, registered: &BTreeSet<String>) {
         let (mut registered, key) = (registered.clone(), session.key);
         for count in 1u32.. {
             let array = session.gate.array.clone();
             let paths = session.gate.paths();
             registered.retain(|path| paths.contains(path));
-            let reads_keys = session.view().is_fenced && count.is_multiple_of(CHECKS_PER_READ);
-            let has_segments = self.format != Format::Whole && !self.is_read_only;
+            let is_thorough = count.is_multiple_of(CHECKS_PER_READ);
+            let reads_keys = session.view().is_fenced && is_thorough;
+            let (has_segments, content) = (self.writes_layout(), session.content.clone());
             let formatted = session.record().segments;
             let check = self.checked(self.runtime.blocking(move || {
-                array.read_at(&mut Buffer::zeroed(4096), 0)?;
+                content.check()?;
                 let is_own = |now: Registrations| now.is_reserved && now.keys.contains(&key);
                 let is_registered = !reads_keys || array.registrations()?.is_some_and(is_own);
                 let capacity = has_segments.then(|| Lun::capacity(&*array)).transpose()?;
                 if capacity.is_some_and(|it| it < formatted) {
                     return Err(LunError::Truncated.into());
                 }
+                if has_segments && is_thorough && is_registered {
+                    test_write(&*array)?;
+                }
                 Ok((is_registered, capacity))
             }));
-            let (is_registered, capacity) = check.await.unwrap_or((true, None));
+            let (is_registered, capacity) = match check.await {
+                // Every further write would damage foreign data, so this needs no quorum.
+                Err(ServerError::Layout(LunError::NoLabel | LunError::OtherVolume { .. })) => {
+                    return;
+                }
+                Err(ServerError::WritesRefused(_)) => (false, None),
+                result => result.unwrap_or((true, None)),
+            };
             let is_new = !is_registered || paths != registered || session.gate.array.is_replaced();
             // Without a quorum the host could not open its gate again, so it continues until a write is refused.
             if is_new && self.ledger.confirm().await.is_ok() {

@@ -67,6 +67,7 @@ pub(super) enum Link {
         offset_min: u64,
     },
     Hung,
+    RefusesWrites,
 }
 
 #[derive(Clone, Copy)]
@@ -152,7 +153,10 @@ impl Target {
                 .change(nexus, [cdb[1], cdb[2]], &command.data)
                 .map(|()| Vec::new()),
             READ_16 | WRITE_16 | WRITE_SAME_16 | SYNCHRONIZE_CACHE_16 => {
-                let admitted = reservations.admit(nexus, cdb[0] == READ_16);
+                let mut admitted = reservations.admit(nexus, cdb[0] == READ_16);
+                if cdb[0] != READ_16 && state.hosts[node.host].link == Link::RefusesWrites {
+                    admitted = Err(Failure::CONFLICT);
+                }
                 let writes = &mut state.hosts[node.host].writes;
                 match admitted {
                     Ok(()) => writes.accepted += u64::from(command.is_write()),

@@ -77,6 +77,10 @@ impl Device for SimulatedDevice {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        if offset == lun_layout::SCRATCH_OFFSET {
+            // Like a flush, it needs a registration and changes no file.
+            return self.flush();
+        }
         self.submit(Change::of(data, offset))
     }
 
