@@ -5,6 +5,7 @@
 //! delivered.
 
 mod outbox;
+mod restarts;
 pub(crate) mod tracker;
 
 use std::sync::Mutex;
@@ -118,8 +119,13 @@ pub(crate) async fn observe(
     };
     // Without the nodes' reports, some alerts would wrongly appear to have ended.
     let complete = soft.filter(|soft| soft.unknown.is_none());
-    let active = complete.map(|soft| alerts::by_kind(&member.state(), &soft));
-    let due = tracker.observe(role, active, Instant::now(), member.host.clock.wall_ms());
+    let (state, now_ms) = (member.state(), member.host.clock.wall_ms());
+    let active = complete.map(|soft| {
+        let mut active = alerts::by_kind(&state, &soft);
+        active.insert(restarts::KIND, restarts::recent(&state, now_ms));
+        active
+    });
+    let due = tracker.observe(role, active, Instant::now(), now_ms);
     (role, due)
 }
 

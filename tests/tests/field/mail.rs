@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
 use host_util::testing::wait_until;
-use tests::cluster::{Leases, Setup, TestCluster};
+use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use self::server::{PASSWORD, Server, USER};
 
@@ -129,4 +129,26 @@ async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Res
     wait_mail(&cluster, &server, "RESOLVED no-quorum").await?;
     ensure!(server.mails_with("ALERT no-quorum").len() == 1);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mail_names_the_vms_that_crashed_or_failed_over() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let server = Server::start()?;
+    configure(&cluster, &server).await?;
+    for (vm, node) in [("crasher", "n2"), ("billing", "n3")] {
+        cluster.create_on(&TestVm::small(vm), Some(node)).await?;
+    }
+    for monitor in super::migrations::monitors(&cluster.local.nodes[1].folder) {
+        nix::sys::signal::kill(monitor, nix::sys::signal::Signal::SIGKILL)?;
+    }
+    let mail = wait_mail(&cluster, &server, "ALERT vm-interrupted").await?;
+    ensure!(
+        mail.contains("crasher") && !mail.contains("billing"),
+        "{mail}"
+    );
+    cluster.local.kill_node(2);
+    wait_mail(&cluster, &server, "VM billing restarted on")
+        .await
+        .map(drop)
 }
