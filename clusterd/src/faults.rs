@@ -17,7 +17,7 @@ pub(crate) use self::validity::Validity;
 /// Leaves room for the remedy in an alert's text, and keeps heartbeats small.
 const CAUSE_BYTES_MAX: usize = 300;
 
-/// A part that a node can run without.
+/// A part whose failure does not stop the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OptionalPart {
     Oidc,
@@ -28,6 +28,8 @@ pub(crate) enum OptionalPart {
     WebCertificate,
     Tracing,
     FenceAgent,
+    Broker,
+    GuestNetwork,
 }
 
 impl OptionalPart {
@@ -42,6 +44,8 @@ impl OptionalPart {
             OptionalPart::WebCertificate => "web-certificate",
             OptionalPart::Tracing => "trace export",
             OptionalPart::FenceAgent => "fence agent",
+            OptionalPart::Broker => "storage broker",
+            OptionalPart::GuestNetwork => "guest network",
         }
     }
 
@@ -60,6 +64,8 @@ impl OptionalPart {
                 "correct the files of web-certificate and web-key, which needs no restart"
             }
             OptionalPart::Tracing => "check the collector, and OTEL_EXPORTER_OTLP_ENDPOINT",
+            OptionalPart::Broker => "read broker.log in the data directory",
+            OptionalPart::GuestNetwork => "restore the bridge, or drain the node",
             OptionalPart::FenceAgent => {
                 "correct the agent or its table in clusterd.toml, then run: clusterctl node check --all"
             }

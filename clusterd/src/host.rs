@@ -6,7 +6,9 @@
 //!  confine, cgroups    restrict a monitor's privileges and resources
 //!  networks            this host's addresses on the migration networks
 //!  uplinks             whether the uplinks of the VMs' bridges are up
-//!  process             finds a process by its directory
+//!  tap_repair          attaches taps that have lost their bridge
+//!  migration_ports     reserves the ports of incoming migrations
+//!  process, progress   find a process by its directory, and tell a hung one from a slow one
 //!  broker, volumes     the storage broker, and which volumes this host can reach
 //!  volume_files        private files on volumes, through the storage broker
 //!  definitions         reads the VM definitions on volumes, and the owners that they record
@@ -44,16 +46,19 @@ pub mod images;
 pub mod leftovers;
 pub mod logs;
 pub(crate) mod luns;
+pub(crate) mod migration_ports;
 pub mod monitor_config;
 pub mod monitors;
 pub mod networks;
 pub mod pressure;
 pub mod process;
+mod progress;
 pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
 pub(crate) mod san;
 pub mod storage_paths;
+pub(crate) mod tap_repair;
 pub mod taps;
 pub(crate) mod trash;
 pub(crate) mod uplinks;

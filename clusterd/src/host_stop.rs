@@ -13,7 +13,7 @@ mod record;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_model::NodeId;
+use cluster_model::{NodeId, VmId};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
     DrainState, NodeDrainRequest, NodeDrainStatusRequest, NodeListRequest, NodeUncordonRequest,
@@ -26,6 +26,7 @@ use tonic::transport::Channel;
 use self::record::Record;
 use crate::admin::{HOST_HOOK, has_code};
 use crate::config::{Config, OnHostStop, Stop};
+use crate::host::monitors::shut_down_guests;
 use crate::local_client::{self, NoDaemon};
 use crate::node::kept_identity;
 use crate::service::shutdown;
@@ -131,10 +132,18 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
         }
         match drain(&mut api, &node).await {
             Ok(count) => migrated = Some(count),
+            Err(error) if is_temporary(&error) && confirm_quorum(&mut api).await.is_err() => {
+                return shut_down_alone(config, &mut api, me, &mut record).await;
+            }
             Err(error) => eprintln!("cannot drain {node}: {error}"),
         }
     }
-    let stopped = shut_down(config, &mut api, me, &mut record).await?;
+    let stopped = match shut_down(config, &mut api, me, &mut record).await {
+        Err(HostStopError::Refused(status)) if is_temporary(&status) => {
+            return shut_down_alone(config, &mut api, me, &mut record).await;
+        }
+        stopped => stopped?,
+    };
     for vm in stopped
         .iter()
         .filter(|vm| migrated.is_some() && vm.failover)
@@ -154,18 +163,57 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     ))
 }
 
+/// Shuts down the guests without the cluster, which still wants them to run and starts them when it returns.
+async fn shut_down_alone(
+    config: &Config,
+    api: &mut AdminClient<Channel>,
+    me: NodeId,
+    record: &mut Record,
+) -> Result<String, HostStopError> {
+    let here = retry(async || running(api, me).await).await?;
+    // The cluster holds a VM without failover if it returns before this host.
+    let needs_start =
+        |vm: &&VmView| !vm.failover && vm.desired == "running" && vm.state() != VmState::Exported;
+    (record.stopped).extend(here.iter().filter(needs_start).map(|vm| vm.name.clone()));
+    save(config, record)?;
+    let timeouts_s = (here.iter().map(|vm| (VmId(vm.id), vm.shutdown_timeout_s))).collect();
+    let stopped = shut_down_guests(&config.data_dir, &timeouts_s, FLUSH_TIMEOUT).await;
+    for vm in here.iter().filter(|vm| !stopped.contains(&VmId(vm.id))) {
+        eprintln!(
+            "{} did not shut down; without a quorum, a guest runs only on a storage lease",
+            vm.name
+        );
+    }
+    if confirm_quorum(api).await.is_ok() {
+        // The cluster has returned meanwhile, and may have started guests here again.
+        shut_down(config, api, me, record).await?;
+        serve_to_the_end(api, me).await?;
+    }
+    Ok(format!(
+        "the cluster had no quorum; VMs shut down: {} of {}",
+        stopped.len(),
+        here.len()
+    ))
+}
+
+async fn confirm_quorum(api: &mut AdminClient<Channel>) -> Result<(), Status> {
+    api.node_list(NodeListRequest::default()).await.map(drop)
+}
+
+fn is_temporary(status: &Status) -> bool {
+    use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    matches!(
+        status.code(),
+        Cancelled | DeadlineExceeded | Unavailable | Unknown
+    )
+}
+
 /// Repeats a request while the cluster is unavailable.
 async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
-    use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match request().await {
-            Err(status)
-                if matches!(
-                    status.code(),
-                    Cancelled | DeadlineExceeded | Unavailable | Unknown
-                ) && Instant::now() < deadline =>
-            {
+            Err(status) if is_temporary(&status) && Instant::now() < deadline => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
             result => return result,
@@ -211,7 +259,8 @@ async fn drain(api: &mut AdminClient<Channel>, node: &str) -> Result<u32, Status
         let request = NodeDrainStatusRequest {
             node: node.to_owned(),
         };
-        let status = retry(async || api.node_drain_status(stale_ok(request.clone())).await)
+        // A drain cannot end without a quorum, so a stale status is of no use.
+        let status = retry(async || api.node_drain_status(request.clone()).await)
             .await?
             .into_inner();
         if status.state() != DrainState::Draining || Instant::now() > deadline {
@@ -255,6 +304,10 @@ async fn shut_down(
     let mut last_request = Instant::now();
     loop {
         let here = retry(async || running(api, me).await).await?;
+        if !here.is_empty() {
+            // Without a quorum, this list never changes.
+            retry(async || confirm_quorum(api).await).await?;
+        }
         for vm in here.iter().filter(|vm| vm.desired == "running") {
             // Starting a VM whose disks were only exported would boot its guest.
             if vm.state() != VmState::Exported {

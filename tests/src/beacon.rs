@@ -20,7 +20,7 @@ use crate::counter::boot_disk;
 /// The VM's name.
 pub const NAME: &str = "beacon";
 /// The source address and EtherType in `beacon.s`.
-const MAC: &str = "52:54:00:78:00:03";
+pub const MAC: &str = "52:54:00:78:00:03";
 const ETHERTYPE: u16 = 0x88b5;
 /// The host may reorder frames within this many numbers, which take a second.
 const REORDERED_MAX: usize = 100;

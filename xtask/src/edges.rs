@@ -172,7 +172,7 @@ const CONFINED: [Confined; 5] = [
         marks: &["Listener::bind", "Listener::from_std", "listener.accept()"],
         places: &[
             "clusterd/src/host/networks.rs", // only tests whether an address can be bound
-            "clusterd/src/agent/handover.rs", // probes for a free port
+            "clusterd/src/host/migration_ports.rs", // probes for a free port
             "clusterd/src/file_restore/appliance.rs", // a backup's disks, for the disposable VM
             "clusterd/src/metrics.rs",       // the metrics port
             "clusterd/src/node/networks.rs", // binds it on further cluster networks

@@ -33,6 +33,7 @@ impl Executor {
         }
         let mut wanted = self.devices(self.vm(monitor.vm())?)?;
         let monitors = &self.context.host.monitors;
+        let _change = monitors.tap_lock().read().await;
         monitors.configure_taps(monitor, &mut wanted).await;
         Ok(Some(wanted))
     }

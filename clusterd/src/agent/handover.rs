@@ -4,7 +4,6 @@
 //! the VM's two monitor processes. They receive each other's certificate fingerprints here, and accept no other peer.
 //! The source also presents the *ticket*, a secret from the migration's record. No step here changes the VM's owner.
 
-use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_model::node::flow::{Answer, Next, Ready, Step, WaitReason};
@@ -21,6 +20,7 @@ use super::executor::Executor;
 use super::readiness_timer::ReadinessTimer;
 use super::step_error::StepError;
 use crate::config::ADDRESSES_MAX;
+use crate::host::migration_ports::Reservation;
 use crate::host::networks::{migration_addresses, ways_to};
 
 /// The timeout of one readiness request.
@@ -53,9 +53,10 @@ impl Executor {
     }
 
     /// Chooses the addresses for an incoming migration, with one port that is free on all of them.
-    pub(super) fn free_addresses(&self) -> Result<Vec<SocketAddr>, StepError> {
+    pub(super) fn reserve_port(&self) -> Result<Reservation, StepError> {
         let config = &self.context.me.config;
-        let listen = migration_addresses(config, &self.state);
+        let mut listen = migration_addresses(config, &self.state);
+        listen.truncate(ADDRESSES_MAX);
         if listen.is_empty() {
             let networks = self.state.settings.migration_networks.clone();
             return Err(StepError::OffNetworks { networks });
@@ -67,7 +68,7 @@ impl Executor {
             .flat_map(|monitor| monitor.status.incoming_addresses.clone())
             .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())
             .collect();
-        // Start at a random port, so that concurrent migrations rarely collide.
+        // Start at a random port, because other processes use the range too.
         let ports = config.migration_ports;
         let count = usize::from(ports.last - ports.first) + 1;
         let first = rand::random_range(0..count);
@@ -77,17 +78,7 @@ impl Executor {
             .skip(first)
             .take(count)
             .filter(|port| !taken.contains(port))
-            .map(|port| {
-                let addresses = listen.iter().take(ADDRESSES_MAX);
-                addresses
-                    .map(|address| SocketAddr::new(*address, port))
-                    .collect::<Vec<_>>()
-            })
-            .find(|addresses| {
-                addresses
-                    .iter()
-                    .all(|address| TcpListener::bind(address).is_ok())
-            })
+            .find_map(|port| Reservation::new(&listen, port))
             .ok_or(StepError::NoPort {
                 first: ports.first,
                 last: ports.last,

@@ -47,8 +47,8 @@ pub struct Broker {
     source: IpAddr,
     client: BrokerClient<Channel>,
     starting: std::sync::Arc<tokio::sync::Mutex<()>>,
-    /// Whether this daemon has started a broker. One that is still too old then comes from the installed program, and stays.
-    has_started: std::sync::Arc<AtomicBool>,
+    /// Whether this daemon has checked the broker's level, or started it from the installed program.
+    is_current: std::sync::Arc<AtomicBool>,
     relays: Relays,
     pub(crate) filled_files: FilledFiles,
 }
@@ -65,7 +65,7 @@ impl Broker {
             log: data_dir.join("broker.log"),
             source,
             starting: std::sync::Arc::default(),
-            has_started: std::sync::Arc::default(),
+            is_current: std::sync::Arc::default(),
             relays: Relays::default(),
             filled_files: FilledFiles::new(),
         }

@@ -234,7 +234,7 @@ pub fn wishes(
     })
 }
 
-fn nics(
+pub(super) fn nics(
     state: &ClusterState,
     vm: &Vm,
     (node, token): (NodeId, Token),

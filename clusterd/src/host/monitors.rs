@@ -2,12 +2,13 @@
 //!
 //! Each monitor has a directory `<data>/vms/<name>/` with its configuration, log and control socket. The path is on its
 //! command line, so a restarted daemon can find it in `/proc`. A monitor is gone only when its process has exited; an
-//! unresponsive one keeps its last reported status.
+//! unresponsive one keeps its last reported status until it is killed as hung.
 //!
 //! ```text
 //!  monitor     the calls to one monitor
 //!  spawn       starts its process
 //!  table       tracks it until it exits, and stops it
+//!  shutdown    stops the guests without the daemon
 //!  directory   its directory
 //! ```
 
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 
 use self::directory::{client, private_directory};
@@ -28,6 +29,7 @@ use super::reserved_ports::ReservedPorts;
 mod devices;
 mod directory;
 mod monitor;
+mod shutdown;
 mod snapshots;
 mod spawn;
 mod table;
@@ -36,7 +38,8 @@ pub(crate) use devices::CopyTargets;
 pub use directory::{name_of_incoming, name_of_start};
 pub use monitor::{Monitor, MonitorError};
 
-pub(crate) use spawn::{HelperError, missing_certificates, qemu_probe_with_cpu};
+pub(crate) use shutdown::shut_down_guests;
+pub(crate) use spawn::{HelperError, detect_qemu, missing_certificates, qemu_probe_with_cpu};
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
 
 /// A monitor found at startup is killed if it does not answer within this time, because its state is unknown.
@@ -61,6 +64,7 @@ struct Inner {
     table: watch::Sender<Table>,
     watches: Mutex<JoinSet<()>>,
     reserved_ports: OnceLock<ReservedPorts>,
+    taps: RwLock<()>,
 }
 
 impl Monitors {
@@ -81,15 +85,13 @@ impl Monitors {
                 table: watch::channel(Table::default()).0,
                 watches: Mutex::default(),
                 reserved_ports: OnceLock::new(),
+                taps: RwLock::default(),
             }),
         };
-        let mut found = Vec::new();
-        for entry in std::fs::read_dir(&folder)? {
-            let folder: Arc<Path> = entry?.path().into();
-            for pid in process::of_folder(&folder) {
-                found.push(monitors.reconnect(folder.clone(), pid));
-            }
-        }
+        let found = process::of_subfolders(&folder).into_iter();
+        let found: Vec<_> = found
+            .map(|(pid, folder)| monitors.reconnect(folder.into(), pid))
+            .collect();
         futures::future::join_all(found).await;
         monitors.forget_ended();
         // None is being started yet, so a group without a process is a leftover.
@@ -104,7 +106,8 @@ impl Monitors {
         }
         let client = client(&folder);
         let is_alive = || process::belongs(pid, &folder);
-        match first_status(&client, is_alive, FOUND_TIMEOUT).await {
+        // The leases of all other VMs wait for this, so a busy monitor gets no extra time.
+        match first_status(&client, is_alive, None, FOUND_TIMEOUT).await {
             Ok(status) => {
                 tracing::info!(pid, vm = status.vm_id, phase = ?status.phase(), "reconnected to a monitor");
                 self.watch(folder, pid, status, client);
@@ -148,6 +151,11 @@ impl Monitors {
                 );
             }
         }
+    }
+
+    /// The lock that keeps a repair of taps from undoing a change. Changes share it, since each VM has one at a time.
+    pub(crate) fn tap_lock(&self) -> &RwLock<()> {
+        &self.inner.taps
     }
 
     pub fn confiner(&self) -> &Confiner {

@@ -5,8 +5,9 @@
 //! A killed process can still write: a thread that waits for storage outlives the main thread, and its request completes
 //! when the storage returns. A process is therefore gone only when its last thread has exited.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -89,6 +90,28 @@ pub fn of_folder(folder: &Path) -> Vec<u32> {
         .collect()
 }
 
+/// Every process that belongs to a subdirectory of `parent`, with that directory. Reads `/proc` only once.
+pub(super) fn of_subfolders(parent: &Path) -> Vec<(u32, PathBuf)> {
+    let with_folder = |pid: u32| {
+        let line = command_line(pid).ok()?;
+        line.split(|byte| *byte == 0).find_map(|argument| {
+            let below = Path::new(OsStr::from_bytes(argument)).strip_prefix(parent);
+            let folder = parent.join(below.ok()?.iter().next()?);
+            (names(argument, &folder) && folder.is_dir()).then_some((pid, folder))
+        })
+    };
+    of_folder(parent)
+        .into_iter()
+        .filter_map(with_folder)
+        .collect()
+}
+
+/// Whether the file of the program that `pid` runs has been replaced or deleted.
+pub(super) fn runs_deleted_program(pid: u32) -> bool {
+    let program = std::fs::read_link(format!("/proc/{pid}/exe"));
+    program.is_ok_and(|path| path.as_os_str().as_bytes().ends_with(b" (deleted)"))
+}
+
 /// The processes that the main thread of `pid` has started.
 pub fn children(pid: u32) -> Vec<u32> {
     let listed =
@@ -159,6 +182,9 @@ mod tests {
         kill(pid, &other);
         assert!(belongs(pid, folder.path()));
         assert_eq!(of_folder(folder.path()), [pid]);
+        assert!(of_subfolders(folder.path()).is_empty());
+        let siblings = of_subfolders(folder.path().parent().unwrap());
+        assert!(siblings.contains(&(pid, folder.path().to_owned())));
         kill(pid, folder.path());
         assert!(wait_gone(pid, folder.path(), PATIENCE).await);
         child.wait().await.unwrap();

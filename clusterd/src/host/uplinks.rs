@@ -2,7 +2,7 @@
 //!
 //! An uplink is a port that leads off the host, such as a NIC, a bond or a VLAN device. One working uplink is enough.
 
-mod netlink;
+pub(super) mod netlink;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) async fn watch(
     log: Log,
     published: watch::Sender<BTreeMap<String, Option<u64>>>,
 ) {
-    let mut outages = Outages::default();
+    let (mut outages, mut known) = (Outages::default(), KnownUplinks::default());
     loop {
         let (used, wait_s) = {
             let state = log.state();
@@ -45,7 +45,8 @@ pub(crate) async fn watch(
         match links {
             Ok(links) => {
                 let states = used.into_iter().filter_map(|name| {
-                    let is_up = is_up(&links, config.bridges.get(&name).unwrap_or(&name))?;
+                    let here = config.bridges.get(&name).unwrap_or(&name);
+                    let is_up = known.is_up(&links, here)?;
                     Some((name, is_up))
                 });
                 let states = states.take(bridges::REPORTED_MAX).collect();
@@ -72,19 +73,33 @@ pub(crate) fn physical() -> Vec<String> {
     }
 }
 
-/// Whether a bridge has a working uplink; `None` if it is missing or has no uplink.
-fn is_up(links: &[Link], name: &str) -> Option<bool> {
-    let bridge = (links.iter()).find(|link| link.name == name && link.kind == "bridge")?;
-    let mut ports: Vec<&Link> = (links.iter())
-        .filter(|link| link.master == Some(bridge.index))
-        .filter(|link| !matches!(link.kind.as_str(), "tun" | "dummy"))
-        .collect();
-    // Beside another uplink, a veth most likely leads to a container, and would hide that uplink's failure.
-    if ports.iter().any(|port| port.kind != "veth") {
-        ports.retain(|port| port.kind != "veth");
+/// The bridges that have had an uplink, and whether one was more than a veth.
+#[derive(Default)]
+struct KnownUplinks(BTreeMap<String, bool>);
+
+impl KnownUplinks {
+    /// Whether a bridge has a working uplink; `None` if it is not meant to have one.
+    fn is_up(&mut self, links: &[Link], name: &str) -> Option<bool> {
+        let bridge = (links.iter()).find(|link| link.name == name && link.kind == "bridge");
+        let Some(bridge) = bridge else {
+            return self.0.contains_key(name).then_some(false);
+        };
+        let mut ports: Vec<&Link> = (links.iter())
+            .filter(|link| link.master == Some(bridge.index))
+            .filter(|link| !matches!(link.kind.as_str(), "tun" | "dummy"))
+            .collect();
+        // A veth most likely leads to a container. It may come and go, and would hide the failure of another uplink.
+        let had_other = self.0.get(name) == Some(&true);
+        let has_other = had_other || ports.iter().any(|port| port.kind != "veth");
+        if has_other {
+            ports.retain(|port| port.kind != "veth");
+        } else if ports.is_empty() {
+            return None;
+        }
+        self.0.insert(name.to_owned(), has_other);
+        let works = |port: &&Link| port.is_enabled && port.has_carrier;
+        Some(bridge.is_enabled && ports.iter().any(works))
     }
-    let works = |port: &&Link| port.is_enabled && port.has_carrier;
-    (!ports.is_empty()).then(|| bridge.is_enabled && ports.iter().any(works))
 }
 
 /// The uplinks that are down or have just returned: whether each is up, and since when.
@@ -138,17 +153,20 @@ mod tests {
             is_enabled: true,
             has_carrier,
         };
-        for (ports, expected) in [
-            (&[("tun", true)][..], None),
-            (&[("tun", true), ("", false)], Some(false)),
-            (&[("bond", false), ("vlan", true)], Some(true)),
-            (&[("", false), ("veth", true)], Some(false)),
-            (&[("veth", true)], Some(true)),
+        for (ports, expected, without_ports) in [
+            (&[("tun", true)][..], None, None),
+            (&[("tun", true), ("", false)], Some(false), Some(false)),
+            (&[("bond", false), ("vlan", true)], Some(true), Some(false)),
+            (&[("", false), ("veth", true)], Some(false), Some(false)),
+            (&[("veth", true)], Some(true), None),
         ] {
             let mut links = vec![link("bridge", None, true), link("", Some(8), true)];
             links.extend(ports.iter().map(|(kind, up)| link(kind, Some(7), *up)));
-            assert_eq!(is_up(&links, "bridge"), expected, "{ports:?}");
-            assert_eq!(is_up(&links, "missing"), None);
+            let mut known = KnownUplinks::default();
+            assert_eq!(known.is_up(&links, "bridge"), expected, "{ports:?}");
+            assert_eq!(known.is_up(&links, "missing"), None);
+            assert_eq!(known.is_up(&links[..1], "bridge"), without_ports);
+            assert_eq!(known.is_up(&[], "bridge"), expected.map(|_| false));
         }
     }
 

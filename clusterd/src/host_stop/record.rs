@@ -48,6 +48,7 @@ impl Record {
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
         let path = Record::path(data_dir);
         let stored = match (self.drained, self.stopped.is_empty()) {
+            (false, true) if !path.try_exists()? => return Ok(()),
             (false, true) => return fs::remove_file(path),
             (true, true) => Stored::Drained,
             (false, false) => Stored::ShutDown(self.stopped.clone()),

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::deadlines::{self, Deadlines};
 use super::leader::{self, Leader};
-use super::qemu_detection;
+use super::qemu_detection::{self, Probe};
 use crate::clock::Clock;
 use crate::host::networks::link_mbit_s;
 use crate::host::{Host, monitors};
@@ -64,7 +64,7 @@ pub(crate) async fn register_with_fabrics(
     let config = &me.config;
     // The lease must not wait for the QEMU probe, so the recorded facts apply until it answers. A new node has no VMs
     // and can wait.
-    let probe = || monitors::qemu_facts(&config.vmm, &config.qemu, config.qemu_accel);
+    let probe = || monitors::detect_qemu(&config.vmm, &config.qemu, config.qemu_accel);
     let mut probes = std::pin::pin!(qemu_detection::until_found(probe));
     let mut found = None;
     let mut all = NodeFacts {
@@ -105,7 +105,11 @@ pub(crate) async fn register_with_fabrics(
         let Some(replaces) = due else {
             tokio::select! {
                 biased;
-                Some(qemu) = probes.next() => found = Some(qemu),
+                Some(probe) = probes.next() => found = Some(match probe {
+                    Probe::Found(qemu) => Some(qemu),
+                    Probe::Absent => None,
+                    Probe::Unknown => all.qemu.clone(),
+                }),
                 changed = state.changed() => if changed.is_err() { return },
             }
             continue;

@@ -429,13 +429,15 @@ impl NodeHandle {
             log.clone(),
         ));
         self.spawn(logs::keep_short(me.config.data_dir.clone()));
-        let broker = host.broker.clone();
-        self.spawn(async move {
-            // Start the broker before the first VM needs it.
-            if let Err(error) = broker.ensure().await {
-                tracing::warn!(%error, "the storage broker is not available yet");
-            }
-        });
+        let supervised = member.clone();
+        let can_resume = move || can_resume_disks(&supervised);
+        self.spawn((host.broker.clone()).supervise(self.faults().clone(), can_resume));
+        self.spawn(crate::host::tap_repair::run(
+            me.clone(),
+            log.clone(),
+            host.monitors.clone(),
+            self.faults().clone(),
+        ));
         self.spawn(agent::run_with_san(
             agent::AgentContext {
                 me,
@@ -448,4 +450,18 @@ impl NodeHandle {
             san,
         ));
     }
+}
+
+/// Whether the guests would survive a restart of the broker now. Their disks need a quorum and a new sign-in, and a
+/// broker with I/O queued for a LUN cannot exit.
+fn can_resume_disks(member: &Member) -> bool {
+    let (state, host) = (member.state(), &member.host);
+    let mut brokered = (state.volumes.values())
+        .filter(|it| it.reaches(member.me.node) && it.kind().needs_broker());
+    member.lease.is_valid(host.clock.boottime_ns())
+        && brokered.all(|volume| {
+            host.volume_probes.borrow().contains_key(&volume.id)
+                && !host.volumes_down.borrow().contains(&volume.id)
+                && (state.accounts.get(&volume.id)).is_none_or(|it| it.refusal.is_none())
+        })
 }

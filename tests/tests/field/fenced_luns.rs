@@ -15,7 +15,7 @@ pub(super) const URL: &str = "lun:/dev/mock/lun";
 /// Starts an array with the LUN at [`URL`], and gives each node of `setup` its own initiator.
 pub(super) fn start_array(setup: &mut Setup) -> anyhow::Result<Array> {
     let hosts = &["n1", "n2", "n3"][..setup.nodes.into()];
-    let array = Array::start(hosts, &[("lun", 4 << 30)]);
+    let array = Array::start(hosts, &[("lun", 4 << 30), ("blank", 4 << 30)]);
     let broker = program("storage-broker")?;
     for &host in hosts {
         let programs = array.programs(host, broker.parent().context("a directory")?)?;

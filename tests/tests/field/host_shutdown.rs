@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
+use proto::monitor::{MonitorStatus, Phase};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 
 use super::members::wipe_and_rejoin;
@@ -158,4 +159,32 @@ async fn cordon_keeps_vms_off_a_node_and_outlasts_its_shutdown() -> anyhow::Resu
     cluster.does("vm start web").await?;
     cluster.wait_progress("web").await?;
     cluster.no_loss("web")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_host_shuts_its_guests_down_and_they_return() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::new(2, Leases::Short)).await?;
+    for by in ["power-off", "reboot"] {
+        cluster.create_on(&TestVm::small(by), Some("n2")).await?;
+        // n1 has the only vote.
+        cluster.local.kill_node(0);
+        let output = clusterd_on(&cluster, "n2", &["host-stops", "--by", by])
+            .await?
+            .ended(0)?;
+        ensure!(output.out.contains("shut down: 1 of 1"), "{output:?}");
+        let monitors = cluster.monitors("n2").await?;
+        let has_stopped = |it: &MonitorStatus| it.phase() == Phase::Stopped && !it.undrained;
+        ensure!(monitors.iter().all(has_stopped), "{monitors:?}");
+
+        cluster.local.kill_node(1);
+        (0..2).try_for_each(|node| cluster.local.start_node(node))?;
+        clusterd_on(&cluster, "n2", &["host-started"])
+            .await?
+            .ended(0)?;
+        cluster.wait_flush(by).await?;
+        cluster.no_loss(by)?;
+        super::wait_state(&cluster, "n2", NodeState::Up).await?;
+        cluster.stop(by).await?;
+    }
+    Ok(())
 }

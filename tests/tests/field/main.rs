@@ -51,6 +51,7 @@ mod requests;
 mod restores_in_place;
 mod scheduling;
 mod sessions;
+mod sick_hosts;
 mod site_changes;
 mod snapshot_merges;
 mod snapshots;

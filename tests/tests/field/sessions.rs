@@ -25,7 +25,7 @@ use super::recovery::{restore, start_successor_with};
 use super::{alert, alert_ends, wait_state};
 
 /// Runs a test in its own namespaces, or reports it as skipped.
-fn run(
+pub(super) fn run(
     name: &str,
     missing: Option<String>,
     test: impl AsyncFnOnce() -> anyhow::Result<()> + Send,
@@ -38,7 +38,7 @@ fn run(
 }
 
 /// Returns the options that sign in to Samba with `password`.
-fn password_options(folder: &Path, password: &str) -> anyhow::Result<String> {
+pub(super) fn password_options(folder: &Path, password: &str) -> anyhow::Result<String> {
     let file = folder.join("password");
     std::fs::write(&file, format!("{password}\r\n"))?;
     Ok(format!(
@@ -48,7 +48,7 @@ fn password_options(folder: &Path, password: &str) -> anyhow::Result<String> {
     ))
 }
 
-fn on_volume(name: &str) -> TestVm {
+pub(super) fn on_volume(name: &str) -> TestVm {
     TestVm {
         volume: "store".into(),
         ..TestVm::small(name)
@@ -66,7 +66,7 @@ fn signal_all(folder: &Path, signal: Signal) -> anyhow::Result<()> {
 }
 
 /// Checks that the guest works, and has not been restarted.
-async fn keeps_running(cluster: &TestCluster) -> anyhow::Result<()> {
+pub(super) async fn keeps_running(cluster: &TestCluster) -> anyhow::Result<()> {
     let guest = cluster.wait_progress("db").await?;
     ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
     Ok(())

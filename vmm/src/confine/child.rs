@@ -50,8 +50,8 @@ const PREFIX_PATHS: [&str; 6] = [
 pub const SOCKETS: &str = "/run";
 /// The device that post-copy needs.
 pub const USER_FAULTS: &str = "/dev/userfaultfd";
-/// The limit for a child to confine itself, which takes milliseconds.
-const CONFINE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit for a child to confine itself, which takes milliseconds unless the host is overloaded.
+const CONFINE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The program and sandbox settings of a child.
 #[derive(Debug, Serialize, Deserialize)]

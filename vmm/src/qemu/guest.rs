@@ -31,8 +31,8 @@ use crate::permit::RunPermit;
 use crate::qemu_process::Process;
 use crate::qemu_process::qmp::{PendingCommand, Qmp, QmpError, QmpMessage};
 
-/// The limit for QEMU's startup, which is slow on a busy host.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit for QEMU's startup, which is slow on a busy host. `clusterd` ends a start that makes no progress sooner.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(180);
 /// The limit for commands that normally take milliseconds.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for `stop` and `cont`, during which the gate is locked. `stop` waits for the disks, which may be held;

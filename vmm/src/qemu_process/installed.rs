@@ -27,8 +27,9 @@ const QEMU_KVM: &str = "/usr/libexec/qemu-kvm";
 
 /// The limit for the machine types and for the CPU models that a node reports: more than any QEMU supports on one host.
 const NAMES_MAX: usize = 128;
-/// The limit for each reply of a QEMU that runs no guest.
-pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// The limit for each reply of a QEMU that runs no guest. It allows for an overloaded host, because `clusterd` ends a query
+/// that makes no progress.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Resolves a program's path, searching PATH if necessary.
 fn find(program: &Path) -> Option<PathBuf> {

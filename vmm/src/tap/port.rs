@@ -69,9 +69,12 @@ pub(crate) fn configure(nic: &MachineNic) -> Result<(), PortError> {
     let described = index_of(&nic.tap).and_then(netlink::describe);
     let described = described.map_err(bridge_error(nic))?;
     let alias = netlink::find(&described, &[libc::IFLA_IFALIAS]).unwrap_or_default();
-    if alias.strip_suffix(&[0]) != Some(label(nic).as_bytes()) {
+    // The alias outlives a bridge that is deleted and created again.
+    let is_attached = netlink::find(&described, &[libc::IFLA_MASTER]).is_some();
+    if !is_attached || alias.strip_suffix(&[0]) != Some(label(nic).as_bytes()) {
         move_port(nic, mtu)?;
     }
+    finish(nic)?;
     set_rate(nic, mtu)
 }
 
@@ -106,8 +109,7 @@ fn move_port(nic: &MachineNic, mtu: u16) -> Result<(), PortError> {
     if let Some(id) = nic.vlan {
         vlan::make_access_port(&nic.tap, &nic.bridge, id).map_err(vlan_error(nic))?;
     }
-    add_trunks(nic)?;
-    finish(nic)
+    add_trunks(nic)
 }
 
 fn add_trunks(nic: &MachineNic) -> Result<(), PortError> {

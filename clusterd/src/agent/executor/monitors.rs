@@ -22,15 +22,16 @@ impl Executor {
         migration: Option<MigrationId>,
     ) -> Result<(), StepError> {
         let vm = &*self.received(vm, migration)?;
-        let incoming = match migration {
-            Some(migration) => Some(Incoming {
+        let port = migration.map(|_| self.reserve_port()).transpose()?;
+        let incoming = match migration.zip(port.as_ref()) {
+            Some((migration, port)) => Some(Incoming {
                 migration_id: migration,
                 source_migration_id: self.remote_end(migration).map(|it| it.key.migration),
                 ticket: self
                     .ticket(migration)
                     .ok_or(StepError::BadTicket)?
                     .to_owned(),
-                listen: self.free_addresses()?,
+                listen: port.addresses(),
                 post_copy: self.state.level >= POST_COPY && self.may_use_post_copy(vm, migration),
                 disks: copied_disks(vm).collect(),
             }),
@@ -57,6 +58,7 @@ impl Executor {
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
         self.building = Some(host_util::spawn(async move {
+            let _reserved = port;
             // A destination is ready only once its monitor exists, so no memory is sent unless it has every LUN.
             if let Some(connection) = connection {
                 file.set_lun_devices(connection.await?);

@@ -4,69 +4,172 @@ use std::fs::OpenOptions;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_model::LEVELS;
 use proto::broker as wire;
+use proto::broker::broker_client::BrokerClient;
 
 use super::Broker;
 use super::error::BrokerError;
+use crate::faults::{Faults, OptionalPart};
 use crate::host::process;
+use crate::host::progress::Worker;
 
 const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Leaves time for a new broker to resume the guests' I/O before the leader restarts them elsewhere.
+const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+/// The alert about a hang lasts long enough to be seen and sent.
+const ALERT_DURATION: Duration = Duration::from_secs(60);
+
+/// The result of one call to the broker's socket.
+enum Presence {
+    Answers(wire::DescribeReply),
+    /// A broker listens, but is slow or hung.
+    Silent,
+    Absent,
+}
+
+/// The step that makes the broker usable.
+enum Need {
+    Nothing,
+    Start,
+    Replacement(u32),
+}
 
 impl Broker {
-    /// Starts the daemon if none answers on its socket, and replaces one that has outlived an upgrade.
-    pub async fn ensure(&self) -> Result<(), BrokerError> {
-        let is_current = |daemon: &wire::DescribeReply| {
-            daemon.level >= LEVELS.newest || self.has_started.load(Ordering::Relaxed)
-        };
-        if self.describe().await.as_ref().is_some_and(is_current) {
-            return Ok(());
-        }
-        let _one = self.starting.lock().await;
-        match self.describe().await {
-            Some(daemon) if is_current(&daemon) => return Ok(()),
-            Some(outdated) => self.replace(outdated.pid).await?,
-            None => {}
-        }
-        // Not killed when dropped: it outlives this daemon, and the runtime reaps it.
-        let mut child = self.spawn().map_err(|error| self.not_started(&error))?;
-        tracing::info!(pid = child.id(), "storage broker started");
-        let deadline = tokio::time::Instant::now() + START_TIMEOUT;
+    /// Starts the broker, and replaces it when it hangs or has outlived an upgrade. Runs until it is dropped.
+    ///
+    /// An upgrade waits until `can_resume` says that a new broker could resume every disk.
+    pub(crate) async fn supervise(self, faults: Faults, can_resume: impl Fn() -> bool) {
+        let (mut needs_start, mut may_be_old) = (true, true);
+        let mut hung_at: Option<Instant> = None;
         loop {
-            if self.answers().await {
-                self.has_started.store(true, Ordering::Relaxed);
-                return Ok(());
+            let unfit = match self.presence(DESCRIBE_TIMEOUT).await {
+                Presence::Silent => {
+                    (self.hung_process().await).inspect(|_| hung_at = Some(Instant::now()))
+                }
+                // Only a new daemon checks, so that the broker is not upgraded first.
+                Presence::Answers(broker) if may_be_old => {
+                    may_be_old = process::runs_deleted_program(broker.pid);
+                    (may_be_old && broker.writers == 0 && can_resume()).then_some(broker.pid)
+                }
+                Presence::Answers(_) | Presence::Absent => None,
+            };
+            let is_recent = hung_at.is_some_and(|at| at.elapsed() < ALERT_DURATION);
+            let cause = is_recent.then(|| "it stopped responding, and was restarted".to_owned());
+            faults.set(OptionalPart::Broker, cause);
+            if let Some(pid) = unfit {
+                let _one = self.starting.lock().await;
+                if let Err(error) = self.replace(pid).await {
+                    tracing::warn!(%error, "cannot replace the storage broker yet");
+                }
+                needs_start = true;
             }
-            if let Ok(Some(status)) = child.try_wait() {
-                return Err(self.not_started(&format_args!("it exited with {status}")));
+            if std::mem::take(&mut needs_start)
+                && let Err(error) = self.ensure().await
+            {
+                tracing::warn!(%error, "the storage broker is not available yet");
             }
-            if tokio::time::Instant::now() > deadline {
-                let _ = child.start_kill();
-                return Err(self.not_started(&"no answer"));
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Ends an outdated broker, and waits until its socket is free.
-    async fn replace(&self, pid: u32) -> Result<(), BrokerError> {
-        tracing::info!(pid, "replacing the storage broker of an older release");
-        let folder = self.socket.parent().unwrap_or(&self.socket);
-        process::kill(pid, folder);
-        let gone = async {
-            while !process::is_gone(pid, folder) || self.answers().await {
-                tokio::time::sleep(Duration::from_millis(5)).await;
+    /// Waits for a silent broker's answer, and returns its process ID if it is hung.
+    async fn hung_process(&self) -> Option<u32> {
+        let pid = self.process().await.ok()??;
+        // The usual connection may be full of data, and a broker without a free descriptor accepts no new one.
+        let mut usual = self.client.clone();
+        let mut fresh = BrokerClient::new(proto::unix::channel(&self.socket));
+        let answer = async {
+            tokio::select! {
+                _ = usual.describe(wire::DescribeRequest {}) => {}
+                _ = fresh.describe(wire::DescribeRequest {}) => {}
             }
         };
-        let gone = tokio::time::timeout(START_TIMEOUT, gone).await;
-        gone.map_err(|_| {
-            self.not_started(&format_args!(
-                "the older broker, process {pid}, does not exit"
-            ))
+        let answer = Worker::Process(pid).timeout(HANG_TIMEOUT, answer).await;
+        answer.is_none().then_some(pid)
+    }
+
+    /// Starts the daemon if none listens on its socket, and replaces one of an older format level.
+    pub async fn ensure(&self) -> Result<(), BrokerError> {
+        if let Need::Nothing = self.need().await? {
+            return Ok(());
+        }
+        let one = self.starting.clone().lock_owned().await;
+        match self.need().await? {
+            Need::Nothing => return Ok(()),
+            Need::Replacement(pid) => self.replace(pid).await?,
+            Need::Start => {}
+        }
+        // The start outlives a caller that gives up, or the next caller would start a second broker.
+        let broker = self.clone();
+        let started = host_util::spawn(async move {
+            let _one = one;
+            broker.start().await
+        });
+        started.await.map_err(|error| self.not_started(&error))?
+    }
+
+    async fn need(&self) -> Result<Need, BrokerError> {
+        let is_current = self.is_current.load(Ordering::Relaxed);
+        let within = if is_current {
+            DESCRIBE_TIMEOUT
+        } else {
+            START_TIMEOUT
+        };
+        match self.presence(within).await {
+            Presence::Absent => Ok(Need::Start),
+            _ if is_current => Ok(Need::Nothing),
+            Presence::Silent => Err(BrokerError::TimedOut {
+                what: "answer",
+                within,
+            }),
+            Presence::Answers(broker) if broker.level < LEVELS.newest => {
+                Ok(Need::Replacement(broker.pid))
+            }
+            Presence::Answers(_) => {
+                self.is_current.store(true, Ordering::Relaxed);
+                Ok(Need::Nothing)
+            }
+        }
+    }
+
+    async fn start(&self) -> Result<(), BrokerError> {
+        // Not killed when dropped: it outlives this daemon, and the runtime reaps it.
+        let mut child = self.spawn().map_err(|error| self.not_started(&error))?;
+        let pid = child.id().unwrap_or_default();
+        tracing::info!(pid, "storage broker started");
+        let answer = async {
+            while !self.answers().await {
+                if let Ok(Some(status)) = child.try_wait() {
+                    return Err(self.not_started(&format_args!("it exited with {status}")));
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            self.is_current.store(true, Ordering::Relaxed);
+            Ok(())
+        };
+        let started = Worker::Process(pid).timeout(START_TIMEOUT, answer).await;
+        started.unwrap_or_else(|| {
+            let _ = child.start_kill();
+            Err(self.not_started(&"no answer"))
         })
+    }
+
+    /// Kills a broker, and waits until it has exited.
+    async fn replace(&self, pid: u32) -> Result<(), BrokerError> {
+        tracing::info!(pid, "replacing the storage broker");
+        let folder = self.socket.parent().unwrap_or(&self.socket);
+        process::kill(pid, folder);
+        if process::wait_gone(pid, folder, START_TIMEOUT).await {
+            return Ok(());
+        }
+        Err(self.not_started(&format_args!(
+            "the previous broker, process {pid}, does not exit"
+        )))
     }
 
     /// Whether no revert or merge can still write, because the broker reports none or has exited.
@@ -74,9 +177,12 @@ impl Broker {
         if let Some(daemon) = self.describe().await {
             return daemon.writers == 0;
         }
+        matches!(self.process().await, Ok(None))
+    }
+
+    async fn process(&self) -> Result<Option<u32>, tokio::task::JoinError> {
         let socket = self.socket.clone();
-        let exited = host_util::spawn_blocking(move || !runs_on(&socket));
-        exited.await.unwrap_or(false)
+        host_util::spawn_blocking(move || process_on(&socket)).await
     }
 
     fn not_started(&self, why: &dyn std::fmt::Display) -> BrokerError {
@@ -111,10 +217,19 @@ impl Broker {
     }
 
     async fn describe(&self) -> Option<wire::DescribeReply> {
+        match self.presence(DESCRIBE_TIMEOUT).await {
+            Presence::Answers(reply) => Some(reply),
+            Presence::Silent | Presence::Absent => None,
+        }
+    }
+
+    async fn presence(&self, within: Duration) -> Presence {
         let mut client = self.client.clone();
-        let described = client.describe(wire::DescribeRequest {});
-        let described = tokio::time::timeout(DESCRIBE_TIMEOUT, described).await;
-        Some(described.ok()?.ok()?.into_inner())
+        match tokio::time::timeout(within, client.describe(wire::DescribeRequest {})).await {
+            Ok(Ok(reply)) => Presence::Answers(reply.into_inner()),
+            Ok(Err(_)) => Presence::Absent,
+            Err(_) => Presence::Silent,
+        }
     }
 
     fn spawn(&self) -> std::io::Result<tokio::process::Child> {
@@ -137,10 +252,10 @@ impl Broker {
     }
 }
 
-/// Whether a process was started with this socket, whether or not it answers.
-fn runs_on(socket: &Path) -> bool {
+/// Finds the process that was started with this socket, whether or not it answers.
+fn process_on(socket: &Path) -> Option<u32> {
     let processes = process::of_folder(socket.parent().unwrap_or(socket));
-    processes.into_iter().any(|pid| {
+    processes.into_iter().find(|&pid| {
         let line = process::command_line(pid).unwrap_or_default();
         let mut arguments = line.split(|byte| *byte == 0);
         arguments.any(|argument| argument == socket.as_os_str().as_encoded_bytes())

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use super::directory::{client, log_tail, private_directory, private_file, socket};
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
 use crate::host::monitor_config::MachineFile;
+use crate::host::progress::{BUSY_FACTOR, Worker};
 use crate::host::{confine, process};
 use crate::option_types::accel::Accel;
 
@@ -27,8 +28,7 @@ const GROUP_TRIES: u32 = 20;
 const GROUP_PAUSE: Duration = Duration::from_millis(100);
 
 /// The timeout of a one-shot run of the monitor program.
-const FEATURES_TIMEOUT: Duration = Duration::from_secs(10);
-const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A one-shot run of the monitor program failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub(crate) enum HelperError {
 
 /// Detects the CPU features available to guests. They are unknown if the probe fails.
 pub async fn cpu_features(program: &Path) -> CpuFeatures {
-    let answer = ask_at_startup(program, "--cpu-features").await;
+    let answer = ask(program, &["--cpu-features".as_ref()]).await;
     let answer = answer.map_err(|error| error.to_string()).and_then(|said| {
         said.try_into()
             .map_err(|error: InvalidCpuFeatures| error.to_string())
@@ -61,7 +61,7 @@ pub async fn cpu_features(program: &Path) -> CpuFeatures {
 pub async fn migration_support(
     program: &Path,
 ) -> Option<cluster_model::replicated::state::MigrationSupport> {
-    let answer = ask_at_startup(program, "--migration-support").await;
+    let answer = ask(program, &["--migration-support".as_ref()]).await;
     serde_json::from_str(&answer.ok()?).ok()
 }
 
@@ -71,15 +71,23 @@ pub async fn qemu_facts(
     qemu: &Path,
     accel: Accel,
 ) -> Result<Box<QemuFacts>, String> {
+    detect_qemu(program, qemu, accel)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// [`qemu_facts`] with an error that distinguishes a timeout.
+pub(crate) async fn detect_qemu(
+    program: &Path,
+    qemu: &Path,
+    accel: Accel,
+) -> Result<Box<QemuFacts>, HelperError> {
     let question = [
         "--qemu-facts".as_ref(),
         qemu.as_os_str(),
         accel.here().as_ref(),
     ];
-    let answer = ask(program, &question)
-        .await
-        .map_err(|error| error.to_string())?;
-    serde_json::from_str(&answer).map_err(|error| error.to_string())
+    Ok(serde_json::from_str(&ask(program, &question).await?)?)
 }
 
 /// Starts `qemu` with the hardware of each guest profile, and returns an error message for each one that fails.
@@ -112,40 +120,33 @@ pub(crate) async fn missing_certificates(program: &Path) -> Result<Vec<String>, 
     serde_json::from_str(&answer).map_err(HelperError::Json)
 }
 
-/// The answer holds until the daemon restarts, so an overloaded host gets more time.
-async fn ask_at_startup(program: &Path, option: &str) -> Result<String, HelperError> {
-    ask_within(program, &[option.as_ref()], STARTUP_PROBE_TIMEOUT).await
-}
-
 pub(super) async fn ask(program: &Path, question: &[&OsStr]) -> Result<String, HelperError> {
-    ask_within(program, question, FEATURES_TIMEOUT).await
-}
-
-async fn ask_within(
-    program: &Path,
-    question: &[&OsStr],
-    timeout: Duration,
-) -> Result<String, HelperError> {
-    let asked = tokio::process::Command::new(program)
+    let child = tokio::process::Command::new(program)
         .args(question)
         .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
-        .output();
+        .spawn()?;
+    let worker = Worker::Family(child.id().unwrap_or_default());
+    let answer = worker
+        .timeout(HELPER_TIMEOUT, child.wait_with_output())
+        .await;
+    let answer = answer.ok_or(HelperError::TimedOut)??;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match tokio::time::timeout(timeout, asked).await {
-        Ok(Ok(answer)) if answer.status.success() => Ok(text(&answer.stdout)),
-        Ok(Ok(answer)) => Err(HelperError::Failed {
+    if answer.status.success() {
+        Ok(text(&answer.stdout))
+    } else {
+        Err(HelperError::Failed {
             stderr: text(&answer.stderr),
-        }),
-        Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(HelperError::TimedOut),
+        })
     }
 }
 
 impl Monitors {
     /// Starts a monitor in the directory `name`, with all available confinement, and waits for its first status.
     ///
-    /// A monitor that does not answer in time is killed.
+    /// A monitor that makes no progress is killed.
     pub async fn spawn(
         &self,
         name: &str,
@@ -168,11 +169,11 @@ impl Monitors {
         let pid = child
             .id()
             .ok_or_else(|| failed("it exited immediately".to_owned()))?;
-        self.serve_reserved_ports(&folder, within);
+        self.serve_reserved_ports(&folder, within * BUSY_FACTOR);
         let client = client(&folder);
         // Use the child's handle, because a new process briefly has no command line.
         let is_alive = || matches!(child.try_wait(), Ok(None));
-        match first_status(&client, is_alive, within).await {
+        match first_status(&client, is_alive, Some(Worker::Family(pid)), within).await {
             Ok(status) => {
                 tracing::info!(pid, vm = status.vm_id, incoming, "monitor started");
                 for measure in status.measures.iter().filter(|measure| !measure.applied) {
@@ -273,33 +274,33 @@ pub(super) enum NoStatus {
     },
 }
 
-/// Polls a monitor until it reports a status, exits or times out.
+/// Polls a monitor until it reports a status, exits or times out. The progress of a `worker` extends the time.
 pub(super) async fn first_status(
     client: &MonitorClient<Channel>,
     mut is_alive: impl FnMut() -> bool,
+    worker: Option<Worker>,
     within: Duration,
 ) -> Result<wire::MonitorStatus, NoStatus> {
-    let deadline = tokio::time::Instant::now() + within;
-    let mut pause = Duration::from_millis(2);
-    loop {
-        let mut client = client.clone();
-        let described =
-            tokio::time::timeout_at(deadline, client.describe(wire::DescribeRequest {}));
-        let why = match described.await {
-            Ok(Ok(status)) => return Ok(status.into_inner()),
-            Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => "no answer".to_owned(),
-        };
-        if !is_alive() {
-            return Err(NoStatus::Exited);
+    let (mut client, mut pause) = (client.clone(), Duration::from_millis(2));
+    let mut last_error = None;
+    let poll = async {
+        loop {
+            last_error = None;
+            match client.describe(wire::DescribeRequest {}).await {
+                Ok(status) => return Ok(status.into_inner()),
+                Err(status) => last_error = Some(status.message().to_owned()),
+            }
+            if !is_alive() {
+                return Err(NoStatus::Exited);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(Duration::from_millis(50));
         }
-        if tokio::time::Instant::now() >= deadline {
-            return Err(NoStatus::TimedOut {
-                within,
-                last_error: why,
-            });
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_millis(50));
-    }
+    };
+    let status = match worker {
+        Some(worker) => worker.timeout(within, poll).await,
+        None => tokio::time::timeout(within, poll).await.ok(),
+    };
+    let last_error = last_error.unwrap_or_else(|| "no answer".to_owned());
+    status.unwrap_or(Err(NoStatus::TimedOut { within, last_error }))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_model::VmId;
+use cluster_model::{MigrationId, VmId};
 use host_util::lock::MutexExt;
 use proto::monitor as wire;
 use proto::monitor::monitor_client::MonitorClient;
@@ -16,6 +16,7 @@ use super::directory::{client, incoming_of, socket, vm_of};
 use super::monitor::CALL_TIMEOUT;
 use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
 use crate::host::process;
+use crate::host::progress::Worker;
 
 /// A monitor may take this long to end by itself before it is killed.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,6 +24,11 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 /// Monitors report every second, so this much silence means a broken connection.
 const WATCH_SILENCE: Duration = Duration::from_secs(5);
+/// A silent monitor is hung after this much more time without progress. Killing it costs the guest its memory.
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
+
+const BLOCKED: &str = "its monitor process ended while blocked in the kernel";
+const HUNG: &str = "its monitor process stopped responding, and was killed";
 
 impl Monitors {
     /// One monitor for each VM. If a VM has two, this is the one that runs it and not the one that receives it.
@@ -69,14 +75,51 @@ impl Monitors {
                     && !process::wait_gone(pid, &monitor.folder, QUIT_TIMEOUT).await
                     && let Ok(last) = monitors.get(nonce)
                 {
-                    monitors.update_status(blocked(Arc::unwrap_or_clone(last.status)), nonce);
+                    monitors
+                        .update_status(killed(Arc::unwrap_or_clone(last.status), BLOCKED), nonce);
                 }
                 if !monitor.is_gone() {
+                    monitors.kill_if_hung(&monitor).await;
                     tokio::time::sleep(WATCH_PAUSE).await;
                 }
             }
             monitors.remove(&monitor);
         });
+    }
+
+    /// Kills a hung monitor, and with it a QEMU whose disks are blocked and whose lease nothing enforces.
+    async fn kill_if_hung(&self, monitor: &Monitor) {
+        let (pid, nonce) = (monitor.pid, monitor.nonce());
+        // The usual connection may be broken, and a monitor without a free descriptor accepts no new one.
+        let (mut usual, mut fresh) = (monitor.client.clone(), client(&monitor.folder));
+        let answer = async {
+            tokio::select! {
+                _ = usual.describe(wire::DescribeRequest {}) => {}
+                _ = fresh.describe(wire::DescribeRequest {}) => {}
+            }
+        };
+        if Worker::Process(pid)
+            .timeout(HANG_TIMEOUT, answer)
+            .await
+            .is_some()
+        {
+            return;
+        }
+        let Ok(last) = self.get(nonce) else { return };
+        // During post-copy, a destination's threads can sleep until its source sends a page.
+        let lacks_memory = |it: &wire::MigrationProgress| {
+            monitor.incoming == Some(MigrationId(it.migration_id)) && it.rest() != wire::Rest::Whole
+        };
+        if last.status.migration.as_ref().is_some_and(lacks_memory) {
+            return;
+        }
+        tracing::error!(pid, vm = %monitor.vm(), "killing a hung monitor");
+        process::kill(pid, &monitor.folder);
+        self.update_status(killed(Arc::unwrap_or_clone(last.status), HUNG), nonce);
+        // The agent reads the cause, and then removes the entry.
+        let mut table = self.table();
+        let removed = table.wait_for(|table| !table.contains_key(&nonce));
+        let _ = tokio::time::timeout(KILL_TIMEOUT, removed).await;
     }
 
     /// Tracks a killed monitor that never reported to this daemon, so that its VM is not released before it exits.
@@ -88,7 +131,7 @@ impl Monitors {
             ..Default::default()
         };
         let client = client(&folder);
-        self.watch(folder, pid, blocked(status), client);
+        self.watch(folder, pid, killed(status, BLOCKED), client);
     }
 
     fn watches(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
@@ -206,12 +249,12 @@ impl Monitors {
     }
 }
 
-/// Returns the status of a monitor that cannot finish exiting. The agent then waits for the exit and reports the delay.
-fn blocked(mut status: wire::MonitorStatus) -> wire::MonitorStatus {
+/// Returns the status of a monitor that has yet to finish exiting. The agent then waits for the exit, and reports `why`.
+fn killed(mut status: wire::MonitorStatus, why: &str) -> wire::MonitorStatus {
     status.writes_unanswered = true;
     if !matches!(status.phase(), wire::Phase::Stopped | wire::Phase::Failed) {
         status.set_phase(wire::Phase::Failed);
-        status.failure = "its monitor process ended while blocked in the kernel".to_owned();
+        status.failure = why.to_owned();
     }
     status
 }

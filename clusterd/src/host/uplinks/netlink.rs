@@ -16,19 +16,19 @@ const REPLY_BYTES: usize = 64 << 10;
 
 /// A network interface.
 #[derive(Debug, Default)]
-pub(super) struct Link {
-    pub(super) index: u32,
-    pub(super) name: String,
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
     /// The type of a virtual device, such as `bond`; empty for hardware.
-    pub(super) kind: String,
+    pub(crate) kind: String,
     /// The index of its bridge or bond.
-    pub(super) master: Option<u32>,
-    pub(super) is_enabled: bool,
-    pub(super) has_carrier: bool,
+    pub(crate) master: Option<u32>,
+    pub(crate) is_enabled: bool,
+    pub(crate) has_carrier: bool,
 }
 
 /// Lists the interfaces of this network namespace. Fails if they change meanwhile.
-pub(super) fn links() -> io::Result<Vec<Link>> {
+pub(crate) fn links() -> io::Result<Vec<Link>> {
     let (family, flags) = (AddressFamily::NETLINK, SocketFlags::CLOEXEC);
     // The default protocol is NETLINK_ROUTE, and the default peer is the kernel.
     let mut socket = File::from(socket_with(family, SocketType::RAW, flags, None)?);

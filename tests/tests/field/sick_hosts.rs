@@ -1,0 +1,211 @@
+//! Guests continue or restart when one part of their host fails.
+
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+
+use anyhow::ensure;
+use clusterctl::local::{processes_of, program};
+use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use test_servers::samba::Samba;
+use tests::cluster::{Setup, TestCluster, TestVm};
+use tests::{beacon, lab};
+
+use super::fenced_luns::{URL, start_array};
+use super::sessions::{self, keeps_running, on_volume, password_options};
+use super::{alert, alert_ends, run};
+
+/// Waits until n1 has a broker other than `former`.
+async fn broker(cluster: &TestCluster, former: Option<Pid>) -> anyhow::Result<Pid> {
+    let is_broker = |pid: &Pid| {
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm"));
+        Some(*pid) != former && name.is_ok_and(|name| name.trim() == "storage-broker")
+    };
+    wait_until("a new broker", async || {
+        let processes = processes_of(&cluster.local.nodes[0].folder);
+        Ok(processes.into_iter().map(Pid::from_raw).find(is_broker))
+    })
+    .await
+}
+
+/// Starts a cluster in which `db` runs on n1, with its disk on the mock array.
+async fn on_array(setup: Setup) -> anyhow::Result<TestCluster> {
+    let cluster = TestCluster::start(setup).await?;
+    cluster.does(&format!("volume add store {URL}")).await?;
+    cluster.create_on(&on_volume("db"), Some("n1")).await?;
+    Ok(cluster)
+}
+
+/// Starts one node whose programs are in `folder`. Those that it lacks are this build's.
+async fn with_programs(folder: &Path) -> anyhow::Result<TestCluster> {
+    for name in ["clusterd", "vmm", "storage-broker"] {
+        if !folder.join(name).exists() {
+            symlink(program(name)?, folder.join(name))?;
+        }
+    }
+    let mut setup = Setup::nodes(1);
+    setup.programs.insert("n1".into(), folder.to_owned());
+    TestCluster::start(setup).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_broker_is_replaced_once_and_its_guest_continues() -> anyhow::Result<()> {
+    let mut setup = Setup::nodes(2);
+    let _array = start_array(&mut setup)?;
+    let cluster = on_array(setup).await?;
+    let log = cluster.local.nodes[0].folder.join("clusterd.log");
+    let logged = std::fs::read_to_string(&log)?.len();
+    kill(broker(&cluster, None).await?, Signal::SIGSTOP)?;
+    let text = alert(&cluster, "part-failing").await?;
+    ensure!(text.contains("storage broker is failing on n1"), "{text}");
+    keeps_running(&cluster).await?;
+    let log = std::fs::read_to_string(&log)?;
+    ensure!(log[logged..].matches("storage broker started").count() == 1);
+    cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_within_a_level_replaces_the_broker() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let installed = folder.path().join("storage-broker");
+    let install = || run("install", &[&program("storage-broker")?, &installed]);
+    install()?;
+    let mut cluster = with_programs(folder.path()).await?;
+    cluster.create(&TestVm::small("db")).await?;
+    let old = broker(&cluster, None).await?;
+    install()?;
+    cluster.stop_daemon("n1").await?;
+    cluster.local.start_node(0)?;
+    broker(&cluster, Some(old)).await?;
+    keeps_running(&cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vm_of_a_hung_monitor_restarts() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(1)).await?;
+    cluster.create(&TestVm::small("db")).await?;
+    let hung = cluster.vm("db").await?.monitor_pid;
+    ensure!(hung > 0);
+    kill(Pid::from_raw(hung.try_into()?), Signal::SIGSTOP)?;
+    wait_until("a crash with its cause", async || {
+        let crashes = cluster.does("events --type vm.crashed").await?;
+        Ok(crashes.contains("stopped responding").then_some(()))
+    })
+    .await?;
+    cluster.wait_running("db").await?;
+    ensure!(cluster.wait_progress("db").await?.found_at_boot > 0);
+    cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_that_is_short_of_cpu_does_not_fail() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    // The monitor stays runnable for longer than an idle one may take.
+    let script = format!(
+        "#!/bin/bash\nwhile [[ $1 = --config && $SECONDS -lt 23 ]]; do :; done\nexec '{}' \"$@\"\n",
+        program("vmm")?.display()
+    );
+    std::fs::write(folder.path().join("vmm"), script)?;
+    std::fs::set_permissions(folder.path().join("vmm"), PermissionsExt::from_mode(0o755))?;
+    let cluster = with_programs(folder.path()).await?;
+    cluster
+        .does("vm create db --firmware bios --memory 32 --no-nic --disk vol-a:1MiB")
+        .await?;
+    let events = cluster.events().await?;
+    let has = |kind: &str| events.iter().any(|event| event.kind == kind);
+    ensure!(has("vm.running") && !has("vm.start-failed"), "{events:#?}");
+    Ok(())
+}
+
+// One thread, so that the whole test is in the network namespace.
+#[tokio::test]
+async fn guest_rejoins_a_recreated_bridge_and_leaves_a_missing_one() -> anyhow::Result<()> {
+    if !tests::all_or_skip("guest_rejoins_a_recreated_bridge") {
+        return Ok(());
+    }
+    lab::enter()?;
+    let ip = |line: &str| run("ip", &line.split(' ').collect::<Vec<_>>());
+    let cluster = TestCluster::start(Setup {
+        bridge: Some(lab::SWITCH.into()),
+        ..Setup::nodes(2)
+    })
+    .await?;
+    let reaches_switch_on = async |port: &str| {
+        wait_until("a frame at the switch", async || {
+            let mut bridge = std::process::Command::new("bridge");
+            let entries = bridge.args(["fdb", "show", "brport", port]).output()?;
+            let entries = String::from_utf8(entries.stdout)?;
+            Ok(entries.contains(beacon::MAC).then_some(()))
+        })
+        .await
+    };
+    cluster.does("cluster set uplink_wait_s=0").await?;
+    beacon::start(&cluster, lab::SWITCH, "n1").await?;
+    reaches_switch_on("to-n1").await?;
+
+    ip("link delete lan-n1")?;
+    let text = alert(&cluster, "part-failing").await?;
+    ensure!(
+        text.contains("beacon is disconnected: the bridge lan-n1"),
+        "{text}"
+    );
+    ip("link set to-n1 type bridge_slave fdb_flush")?;
+    ip("link add lan-n1 up type bridge")?;
+    ip("link set up-n1 master lan-n1")?;
+    reaches_switch_on("to-n1").await?;
+    alert_ends(&cluster, "part-failing").await?;
+
+    cluster.does("cluster set uplink_wait_s=2").await?;
+    ip("link delete lan-n1")?;
+    reaches_switch_on("to-n2").await
+}
+
+#[test]
+fn guest_continues_when_its_smb_account_is_enabled_again() -> anyhow::Result<()> {
+    sessions::run("smb_account_is_enabled", Samba::missing(), async || {
+        let (mut server, folder) = (Samba::start(), tempfile::tempdir()?);
+        let cluster = TestCluster::start(Setup::nodes(2)).await?;
+        let options = password_options(folder.path(), Samba::PASSWORD)?;
+        cluster
+            .does(&format!("volume add store {} {options}", server.url()))
+            .await?;
+        cluster.create_on(&on_volume("db"), Some("n2")).await?;
+        server.disable_account();
+        server.crash_and_restart();
+        let text = alert(&cluster, "storage-refuses").await?;
+        ensure!(text.contains("disabled"), "{text}");
+        server.enable_account();
+        alert_ends(&cluster, "storage-refuses").await?;
+        keeps_running(&cluster).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_whose_lun_writes_are_refused_is_redirected() -> anyhow::Result<()> {
+    let mut setup = Setup::nodes(2);
+    let array = start_array(&mut setup)?;
+    let cluster = on_array(setup).await?;
+    array.refuse_writes("n1");
+    alert(&cluster, "path-lost").await?;
+    keeps_running(&cluster).await?;
+    array.release("n1");
+    alert_ends(&cluster, "path-lost").await?;
+    keeps_running(&cluster).await?;
+    cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_stop_when_another_lun_takes_the_device() -> anyhow::Result<()> {
+    let mut setup = Setup::nodes(2);
+    let array = start_array(&mut setup)?;
+    let cluster = on_array(setup).await?;
+    array.swap_luns();
+    alert(&cluster, "volume-silent").await?;
+    let before = ["n1", "n2"].map(|host| array.writes(host));
+    cluster
+        .refuses("volume check store", "no Baton label")
+        .await?;
+    ensure!(["n1", "n2"].map(|host| array.writes(host)) == before);
+    Ok(())
+}
