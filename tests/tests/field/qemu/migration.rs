@@ -121,9 +121,14 @@ async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
     reached(&cluster, &id, "the reconnection", |view| !view.link_away).await?;
     cluster.shell_last(VM, "reboot -f").await?;
     wait_working(&cluster, 2).await?;
-    cluster
-        .does(&format!("migration limit {id} --bandwidth 1GiB"))
+    // On a slow host, the copy can end before the guest has booted.
+    let raised = cluster
+        .ctl(&["migration", "limit", &id, "--bandwidth", "1GiB"])
         .await?;
+    ensure!(
+        raised.code == 0 || raised.err.contains("is complete"),
+        "{raised:?}"
+    );
     let view = finished(&cluster, &id).await?;
     ensure!(
         view.why_stopped_copying.contains("connection was lost"),
