@@ -23,13 +23,15 @@ pub(crate) struct Gate {
     pub(crate) array: Arc<dyn Array>,
     runtime: &'static dyn Runtime,
     state: Mutex<State>,
-    /// Signaled when the array has refused a write, and when the last write has ended.
+    /// Signaled when the array has refused a write, and when a write ends behind the closed gate.
     changed: Notify,
 }
 
 struct State {
     is_open: bool,
     writes: usize,
+    /// Those of `writes` that have succeeded, and only wait for the settle time.
+    settling: usize,
     settle: Duration,
     paths: BTreeSet<String>,
     /// The last sign that a command of this host may still be inside the array.
@@ -41,6 +43,7 @@ impl Gate {
         let state = State {
             is_open: false,
             writes: 0,
+            settling: 0,
             settle: Duration::ZERO,
             paths: array.paths(),
             doubt: None,
@@ -76,6 +79,20 @@ impl Gate {
     pub(crate) async fn drain(&self) {
         self.close();
         self.until(|state| state.writes == 0).await;
+    }
+
+    /// Like [`Gate::drain`], but does not wait for successful writes to settle, which is no sign of a failed device.
+    pub(crate) async fn answered(&self) {
+        self.close();
+        self.until(|state| state.writes == state.settling).await;
+    }
+
+    fn count(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.locked();
+        change(&mut state);
+        if !state.is_open {
+            self.changed.notify_waiters();
+        }
     }
 
     async fn until(&self, holds: fn(&State) -> bool) {
@@ -141,13 +158,12 @@ impl Gate {
         };
         // The next write to the same place may follow at once, so no copy of this one may land after the report.
         if has_failed || self.may_have_repeated(began) {
+            let succeeded = usize::from(result.is_ok());
+            self.count(|state| state.settling += succeeded);
             self.runtime.sleep_blocking(settle);
+            self.count(|state| state.settling -= succeeded);
         }
-        let mut state = self.state.locked();
-        state.writes -= 1;
-        if state.writes == 0 && !state.is_open {
-            self.changed.notify_waiters();
-        }
+        self.count(|state| state.writes -= 1);
         result
     }
 }

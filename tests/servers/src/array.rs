@@ -146,9 +146,14 @@ impl Array {
         });
     }
 
-    /// Takes all but the host's first path offline for good.
+    /// Takes all but the host's first path offline, until [`Array::restore_all_paths`].
     pub fn keep_one_path(&self, host: &str) {
         (self.target).with(|it| it.hosts[self.index_of(host)].has_one_path = true);
+        self.release(host);
+    }
+
+    pub fn restore_all_paths(&self, host: &str) {
+        (self.target).with(|it| it.hosts[self.index_of(host)].has_one_path = false);
         self.release(host);
     }
 

@@ -164,7 +164,7 @@ const SHARED: Response = Response {
     faults: "Storage stalls, restarts, turns read-only or refuses sign-ins for all hosts",
     impact: Impact::DiskWaits,
     recovery: Recovery::Shared,
-    limit_s: 20,
+    limit_s: 10,
 };
 
 const NODE_LOST: Report = Some(("node-lost", "n2"));

@@ -198,6 +198,31 @@ async fn host_whose_lun_writes_are_refused_is_redirected() -> anyhow::Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_whose_write_settles_after_an_outage_is_not_redirected() -> anyhow::Result<()> {
+    let mut setup = Setup::new(2, Leases::Standard);
+    let array = start_array(&mut setup)?;
+    array.keep_one_path("n1");
+    let cluster = TestCluster::start(setup).await?;
+    cluster.does("cluster set settle_ms_min=9000").await?;
+    cluster.does(&format!("volume add store {URL}")).await?;
+    cluster.create_on(&on_volume("db"), Some("n1")).await?;
+    array.cut("n2");
+    // Beyond the area that test writes use.
+    array.hang_at_write("n1", lun_layout::SEGMENT_BYTES);
+    alert(&cluster, "volume-silent").await?;
+    // The new path makes n1 register again.
+    array.restore_all_paths("n1");
+    array.release("n2");
+    keeps_running(&cluster).await?;
+    let events = cluster.events().await?;
+    ensure!(
+        !events.iter().any(|it| it.kind.contains("redirect")),
+        "{events:#?}"
+    );
+    cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_stop_when_another_lun_takes_the_device() -> anyhow::Result<()> {
     let mut setup = Setup::nodes(2);
     let array = start_array(&mut setup)?;

@@ -124,11 +124,12 @@ impl Shared {
         if let Some(session) = &attachment.session
             && !self.runtime.omits(Safeguard::DrainBeforeRegister)
         {
-            let drained = async {
-                session.gate.drain().await;
+            let answered = async {
+                session.gate.answered().await;
                 Ok(())
             };
-            self.checked(drained).await?;
+            self.checked(answered).await?;
+            session.gate.drain().await;
             session.gate.settled().await;
         }
         if attachment.array.as_ref().is_some_and(|it| it.is_replaced()) {
