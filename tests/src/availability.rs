@@ -8,7 +8,7 @@
 //! | `outcome` | Judges the observations, and computes the figures |
 //! | `host`, `storage`, `site` | The hosts, the storage servers and the cluster |
 //! | `guest`, `faults` | Starts the guests; injects and repairs the faults |
-//! | `trial` | Runs one row |
+//! | `trial` | Runs the rows that share a fault and a volume |
 
 mod faults;
 mod frames;
@@ -28,7 +28,7 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 use host_util::testing::wait_until;
 
-use self::outcome::{Outcome, Outcomes, Problem};
+use self::outcome::{Outcome, Outcomes};
 use self::rows::Row;
 use self::site::Site;
 use crate::chaos::network;
@@ -39,7 +39,7 @@ pub struct Options {
     /// Run only these rows. Each part of a name may be a prefix.
     #[arg(value_name = "FAULT[/VOLUME[/GUEST]]")]
     rows: Vec<String>,
-    /// Run each fault with every kind of volume and guest, and for longer.
+    /// Run each fault with every kind of volume, with all kinds of guest at once, and for longer.
     #[arg(long)]
     full: bool,
     /// Rotate the kinds of volume and guest.
@@ -99,24 +99,24 @@ async fn run_on_one_site(
 ) -> anyhow::Result<()> {
     let mut began = Instant::now();
     let mut site = Site::start(pending[0].volume).await?;
-    while let Some(row) = pending.pop_front() {
-        let mut outcome = Outcome::default();
-        if let Err(error) = trial::run(&mut site, row, options.full, &mut outcome).await {
-            outcome.add(Problem::Incomplete, format!("{error:#}"));
-            site.print_state().await;
+    while !pending.is_empty() {
+        let rows = rows::take_trial(pending, options.full);
+        let mut has_passed = true;
+        for (row, outcome) in rows
+            .iter()
+            .zip(trial::run(&mut site, &rows, options.full).await)
+        {
+            let seconds = began.elapsed().as_secs();
+            eprintln!("{} ({seconds} s): {outcome}", row.name());
+            has_passed &= outcome.has_passed();
+            outcomes.insert(row.name(), outcome);
         }
-        eprintln!(
-            "{} ({} s): {outcome}",
-            row.name(),
-            began.elapsed().as_secs()
-        );
         began = Instant::now();
-        let has_passed = outcome.has_passed();
-        outcomes.insert(row.name(), outcome);
         if let Some(file) = &options.resume {
             save(file, outcomes).with_context(|| file.display().to_string())?;
         }
         if !has_passed {
+            site.print_state().await;
             eprintln!("  logs: {}", site.keep_logs());
             break;
         }

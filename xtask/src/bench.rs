@@ -94,7 +94,7 @@ pub fn chaos(dev: bool, args: &[String]) -> anyhow::Result<()> {
 pub fn availability(args: &[String]) -> anyhow::Result<()> {
     let built = build::installed_and(Profile::Dev, "availability")?;
     let mut suite = Command::new(built.join("availability"));
-    let programs = std::env::var_os("BATON_PROGRAMS").map_or(Ok(built), std::path::absolute)?;
+    let programs = build::tested_programs()?;
     build::run(suite.args(args).env("BATON_PROGRAMS", programs))
 }
 

@@ -143,6 +143,11 @@ pub fn installed_and(profile: Profile, starter: &str) -> anyhow::Result<PathBuf>
     programs(profile, &names)
 }
 
+/// Returns the directory of the programs that test clusters run.
+pub fn tested_programs() -> std::io::Result<PathBuf> {
+    std::env::var_os("BATON_PROGRAMS").map_or(Ok(Profile::Dev.folder()), std::path::absolute)
+}
+
 /// Returns the command that builds all programs and tests.
 pub fn everything() -> Command {
     let mut command = cargo();

@@ -119,7 +119,10 @@ fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
     let result = run_tasks(suite, seed, &mut transcript).and_then(|()| transcript.judge(expected));
     // Later tasks build whatever the checkout holds by then.
     let covered = suite.covers.concat();
-    if !covered.is_empty() && !commit.ends_with('+') && git::here().differs(&commit, &covered) {
+    let is_other_build = build::tested_programs()? != build::Profile::Dev.folder();
+    if !commit.ends_with('+')
+        && (is_other_build || !covered.is_empty() && git::here().differs(&commit, &covered))
+    {
         commit.push('+');
     }
     let run = Run {

@@ -28,6 +28,7 @@ pub enum Trial {
 
 pub fn run(trials: &[Trial]) -> anyhow::Result<()> {
     let directory = build::root().join("tests/san");
+    build::installed_and(Profile::Dev, "clusterctl")?;
     for trial in trials {
         // That script starts the lab itself, with more modules.
         let is_own_lab = matches!(trial, Trial::FibreChannel);
@@ -47,10 +48,7 @@ pub fn run(trials: &[Trial]) -> anyhow::Result<()> {
         };
         match script {
             Some(script) => lab
-                .env(
-                    "BATON_PROGRAMS",
-                    build::installed_and(Profile::Dev, "clusterctl")?,
-                )
+                .env("BATON_PROGRAMS", build::tested_programs()?)
                 .arg(directory.join(script)),
             None => lab
                 .env("EMULATED_CLOCK", "real")

@@ -171,7 +171,7 @@ impl TestArgs {
 
     fn runner(&self, suite: Option<&Suite>) -> anyhow::Result<Runner> {
         let mut variables: Vec<(&str, OsString)> = vec![
-            ("BATON_PROGRAMS", build::Profile::Dev.folder().into()),
+            ("BATON_PROGRAMS", build::tested_programs()?.into()),
             ("BATON_TEST_RUNNER", "1".into()),
             (
                 compiled::LIBRARY_PATH,

@@ -65,19 +65,24 @@ async fn import_images(site: &mut Site, kind: Guest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Begins the guest's migration or backup, if it has one, and holds it until [`continue_work`].
+/// Holds migrations and backups until [`continue_work`].
+pub fn hold_work(site: &Site) -> anyhow::Result<()> {
+    arm(site, "agent.before_send=hold,operation.before_read=hold")
+}
+
+/// Begins the guest's migration or backup, if it has one, and waits until it is held.
 pub async fn begin_work(site: &Site, kind: Guest, number: u8) -> anyhow::Result<()> {
-    let (failpoint, command) = match kind {
-        Guest::Migrating => ("agent.before_send=hold", "migrate --to n3"),
-        Guest::Backup => ("operation.before_read=hold", "backup --to-volume vol-a"),
+    let command = match kind {
+        Guest::Migrating => "migrate --to n3",
+        Guest::Backup => "backup --to-volume vol-a",
         Guest::Plain | Guest::Linked | Guest::Cd | Guest::Split | Guest::Crowd => return Ok(()),
     };
     let before = count_holds(site)?;
-    arm(site, failpoint)?;
+
     // The disk may still be filling from its image.
     let line = format!("vm {command} g{number} --no-wait");
     wait_until(&line, async || site.cluster.does(&line).await.map(Some)).await?;
-    wait_until(failpoint, async || {
+    wait_until("the failpoint", async || {
         Ok((count_holds(site)? > before).then_some(()))
     })
     .await

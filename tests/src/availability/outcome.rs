@@ -45,6 +45,14 @@ impl Outcome {
         self.problems.entry(problem).or_insert(evidence);
     }
 
+    /// Adds the problems and times of the whole trial.
+    pub fn include(&mut self, shared: &Outcome) {
+        for (problem, evidence) in &shared.problems {
+            self.add(*problem, evidence.clone());
+        }
+        self.seconds.extend(&shared.seconds);
+    }
+
     pub fn has_passed(&self) -> bool {
         self.problems.is_empty()
     }

@@ -1,5 +1,7 @@
 //! Combines the faults with kinds of volume and guest.
 
+use std::collections::VecDeque;
+
 use anyhow::ensure;
 
 use super::table::{FAULTS, Fault, Guest, Volume};
@@ -56,6 +58,16 @@ pub fn select(patterns: &[String], is_full: bool, seed: usize) -> anyhow::Result
     }
     selected.sort_by_key(|row| (row.guest == Guest::Crowd, row.volume));
     Ok(selected)
+}
+
+/// Removes the next row. The full table would take a day in this way, so its kinds of guest meet each fault together.
+pub fn take_trial(pending: &mut VecDeque<Row>, is_full: bool) -> Vec<Row> {
+    let setting = |row: &Row| (row.fault.name, row.volume);
+    let same = pending
+        .iter()
+        .take_while(|row| setting(row) == setting(&pending[0]));
+    let count = if is_full { same.count() } else { 1 };
+    pending.drain(..count).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Runs one row: starts its guest, injects the fault, observes, repairs, and waits for a healthy cluster.
+//! Runs one trial: starts the guests of its rows, injects the fault, observes, repairs, and waits for a healthy cluster.
 
 use std::time::{Duration, Instant};
 
@@ -20,45 +20,46 @@ const LONG_FAULT: Duration = Duration::from_secs(50);
 const GRACE: Duration = Duration::from_secs(15);
 const CROWD: usize = 60;
 
-/// Adds the row's problems and times to `outcome`. An error means that the row could not run to its end.
-pub async fn run(
-    site: &mut Site,
-    row: Row,
-    is_long: bool,
-    outcome: &mut Outcome,
-) -> anyhow::Result<()> {
-    let events = site.cluster.events().await?;
+/// Returns the outcomes of rows that share a fault and a volume.
+pub async fn run(site: &mut Site, rows: &[Row], is_long: bool) -> Vec<Outcome> {
+    let fault = rows[0].fault;
+    let subject = |row: &Row| Subject {
+        kind: row.guest,
+        number: 0,
+        outcome: Outcome::default(),
+    };
     let mut trial = Trial {
         site,
-        outcome,
-        fault: row.fault,
-        limit: Duration::from_secs(row.fault.response.limit_s.into()),
-        earlier_index: events.iter().map(|it| it.index).max().unwrap_or(0),
-        awaited: row.fault.report,
+        subjects: rows.iter().map(subject).collect(),
+        outcome: Outcome::default(),
+        fault,
+        limit: Duration::from_secs(fault.response.limit_s.into()),
+        earlier_index: 0,
+        awaited: fault.report,
         has_alerted: false,
     };
-    if row.guest == Guest::Crowd {
-        trial.with_crowd().await?;
-    } else {
-        trial.with_guest(row.guest, is_long).await?;
+    if let Err(error) = trial.run(is_long).await {
+        trial.outcome.add(Problem::Incomplete, format!("{error:#}"));
     }
-    let Trial {
-        site,
-        outcome,
-        has_alerted,
-        ..
-    } = trial;
-    site.alerted_rows += u32::from(has_alerted);
-    Logs::default().check(&site.cluster.local.plan.folder)?;
-    if !outcome.has_passed() {
-        site.print_state().await;
+    trial.site.alerted_rows += u32::from(trial.has_alerted);
+    for subject in &mut trial.subjects {
+        subject.outcome.include(&trial.outcome);
     }
-    Ok(())
+    trial.subjects.into_iter().map(|it| it.outcome).collect()
+}
+
+/// The guest of one row.
+struct Subject {
+    kind: Guest,
+    number: u8,
+    outcome: Outcome,
 }
 
 struct Trial<'a> {
     site: &'a mut Site,
-    outcome: &'a mut Outcome,
+    subjects: Vec<Subject>,
+    /// Applies to all rows.
+    outcome: Outcome,
     fault: &'static Fault,
     limit: Duration,
     /// Events up to this log index belong to earlier rows.
@@ -69,61 +70,97 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    async fn with_guest(&mut self, kind: Guest, is_long: bool) -> anyhow::Result<()> {
-        let (mut response, limit) = (self.fault.response, self.limit);
-        // QEMU pauses a guest for its cutover before it waits for the disks.
-        if kind == Guest::Migrating && response.impact == Impact::DiskWaits {
-            response.impact = Impact::Unreachable;
+    async fn run(&mut self, is_long: bool) -> anyhow::Result<()> {
+        let events = self.site.cluster.events().await?;
+        self.earlier_index = events.iter().map(|it| it.index).max().unwrap_or(0);
+        if self.subjects[0].kind == Guest::Crowd {
+            self.with_crowd().await?;
+        } else {
+            self.with_guests(is_long).await?;
         }
-        let number = guest::start(self.site, kind).await?;
-        let works = |site: &Site| site.frames.of(number).works;
-        wait_until("the guest's writes", async || {
+        Logs::default().check(&self.site.cluster.local.plan.folder)?;
+        Ok(())
+    }
+
+    async fn with_guests(&mut self, is_long: bool) -> anyhow::Result<()> {
+        for subject in &mut self.subjects {
+            subject.number = guest::start(self.site, subject.kind).await?;
+        }
+        let numbers: Vec<u8> = self.subjects.iter().map(|it| it.number).collect();
+        let works = |site: &Site| numbers.iter().all(|number| site.frames.of(*number).works);
+        wait_until("the guests' writes", async || {
             Ok(works(self.site).then_some(()))
         })
         .await?;
         self.wait_healthy().await.context("before the fault")?;
-        guest::begin_work(self.site, kind, number).await?;
+        guest::hold_work(self.site)?;
+        for subject in &self.subjects {
+            guest::begin_work(self.site, subject.kind, subject.number).await?;
+        }
+
         faults::inject(self.site, self.fault.actions).await?;
         guest::continue_work(self.site)?;
         self.site.frames.reset();
-
-        let is_automatic = response.recovery == Recovery::Automatic;
-        let is_shared = response.recovery == Recovery::Shared;
+        let is_shared = self.fault.response.recovery == Recovery::Shared;
         let least = if is_long || is_shared {
             LONG_FAULT
         } else {
             SHORT_FAULT
         };
-        self.observe(least, |site| !is_automatic || works(site))
-            .await?;
-        let seen = self.site.frames.of(number);
-        self.outcome.check_impact(&seen, response.impact);
-        if is_automatic {
-            self.outcome.check_recovery(&seen, limit);
-            self.record(Time::Recovery, seen.outage);
-            // The state under the fault explains the failure best.
-            if !self.outcome.has_passed() {
-                return Ok(());
-            }
+        self.observe(least, |site| is_shared || works(site)).await?;
+        self.check_impact();
+        // The state under the fault explains a failure best.
+        if !is_shared && !self.check_recovery(self.limit, Some(Time::Recovery)) {
+            return Ok(());
         }
+
         faults::repair(self.site, self.fault.actions).await?;
         self.site.frames.reset();
         self.observe(Duration::ZERO, works).await?;
-        let seen = self.site.frames.of(number);
-        self.outcome.check_recovery(&seen, limit);
-        if is_shared {
-            self.record(Time::Resume, seen.outage);
-        }
-        if self.outcome.has_passed() {
+        if self.check_recovery(self.limit, is_shared.then_some(Time::Resume)) {
             self.check_repaired().await;
-            // The return to a repaired path must not stop the guest either.
+            // The return to a repaired path must not stop the guests either.
             self.observe(Duration::ZERO, works).await?;
-            self.outcome
-                .check_recovery(&self.site.frames.of(number), GRACE + limit);
+            self.check_recovery(GRACE + self.limit, None);
         }
-        self.outcome
-            .check_impact(&self.site.frames.of(number), response.impact);
+        self.check_impact();
         Ok(())
+    }
+
+    fn check_impact(&mut self) {
+        for subject in &mut self.subjects {
+            let impact = match (subject.kind, self.fault.response.impact) {
+                // QEMU pauses a guest for its cutover before it waits for the disks.
+                (Guest::Migrating, Impact::DiskWaits) => Impact::Unreachable,
+                (_, impact) => impact,
+            };
+            subject
+                .outcome
+                .check_impact(&self.site.frames.of(subject.number), impact);
+        }
+    }
+
+    /// Records each guest's outage as `time`, and returns whether the trial continues. If not, no row passes.
+    fn check_recovery(&mut self, limit: Duration, time: Option<Time>) -> bool {
+        for Subject {
+            number, outcome, ..
+        } in &mut self.subjects
+        {
+            let seen = self.site.frames.of(*number);
+            outcome.check_recovery(&seen, limit);
+            outcome
+                .seconds
+                .extend(time.map(|time| (time, seen.outage.as_secs_f64())));
+        }
+        let is_good = self.subjects.iter().all(|it| it.outcome.has_passed());
+        for subject in &mut self.subjects {
+            if !is_good && subject.outcome.has_passed() {
+                subject
+                    .outcome
+                    .add(Problem::Incomplete, "another guest failed".into());
+            }
+        }
+        is_good && self.outcome.has_passed()
     }
 
     async fn with_crowd(&mut self) -> anyhow::Result<()> {
@@ -147,7 +184,9 @@ impl Trial<'_> {
         self.observe(Duration::ZERO, |site| waiting(site, 2) == 0)
             .await?;
         let (left, elapsed) = (waiting(self.site, 2), began.elapsed());
-        self.record(Time::MassFailover, elapsed);
+        self.outcome
+            .seconds
+            .insert(Time::MassFailover, elapsed.as_secs_f64());
         if left > 0 || elapsed > self.limit {
             self.outcome.add(
                 Problem::Unrecovered,
@@ -241,9 +280,5 @@ impl Trial<'_> {
             }
             self.site.tick().await?;
         }
-    }
-
-    fn record(&mut self, time: Time, duration: Duration) {
-        self.outcome.seconds.insert(time, duration.as_secs_f64());
     }
 }
