@@ -120,6 +120,8 @@ impl Group {
 pub struct Tracker {
     /// The kinds that must not fire; the empty kind stands for all. An earlier notification is still resolved.
     pub(super) silenced: BTreeSet<String>,
+    /// Whether the cluster has stopped all VMs so that its hosts can be powered off.
+    pub(super) is_shut_down: bool,
     quorum: Group,
     kinds: BTreeMap<&'static str, Group>,
     /// The role in the last observation, and since when.
@@ -149,7 +151,8 @@ impl Tracker {
             "the node cannot reach a quorum; its VMs pause unless they have a storage lease";
         let isolation = Vec::from_iter((role == Role::NoQuorum).then(|| message.to_owned()));
         let is_silenced = |kind: &str| self.silenced.contains(kind) || self.silenced.contains("");
-        if !isolation.is_empty() && is_silenced(NO_QUORUM) {
+        let is_planned = self.is_shut_down && now - since < MAINTENANCE_HOLD;
+        if !isolation.is_empty() && (is_planned || is_silenced(NO_QUORUM)) {
             self.quorum.silence(now, at_ms);
         } else if self.quorum.observe(NO_QUORUM, &isolation, now, at_ms) {
             due.extend(self.quorum.last.iter().map(|(last, _)| last.clone()));
@@ -255,6 +258,17 @@ mod tests {
             });
             assert_eq!(first, Some(expected), "{kind}, {silenced}");
         }
+    }
+
+    #[test]
+    fn powering_off_the_site_is_not_reported_as_a_loss_of_quorum() {
+        let (mut tracker, start) = (Tracker::default(), Instant::now());
+        tracker.is_shut_down = true;
+        let first = (0..2_000).find(|&second| {
+            let now = start + Duration::from_secs(second);
+            !tracker.observe(NoQuorum, None, now, 0).is_empty()
+        });
+        assert_eq!(first, Some(1_800));
     }
 
     #[test]

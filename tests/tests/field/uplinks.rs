@@ -30,11 +30,32 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
         ensure!(response.code == 0, "{response:?}");
         Ok(response.out)
     };
-    output("cluster set uplink_wait_s=2").await?;
+    output("cluster set uplink_wait_s=0").await?;
     output("vm create web --memory 64 --disk vol-a:16MiB --nic lan --no-start").await?;
     output("vm start web --on n1").await?;
 
     set_ports("down")?;
+    wait_until("an impaired VM", async || {
+        Ok(output("vm list")
+            .await?
+            .contains("running,impaired")
+            .then_some(()))
+    })
+    .await?;
+    for line in ["vm show web", "why vm/web"] {
+        let text = output(line).await?;
+        ensure!(
+            text.contains("impaired") && text.contains("uplink"),
+            "{text}"
+        );
+    }
+    let series = tests::scrape::figures(&cluster, "n3").await?;
+    ensure!(
+        series
+            .keys()
+            .any(|it| it.starts_with("clusterd_vm_impaired{") && it.contains("web"))
+    );
+    output("cluster set uplink_wait_s=2").await?;
     wait_until("web on n3, and alerts for n1 and n2", async || {
         let has_moved = cluster.vm("web").await?.node == "n3";
         let alerts = alerts(&cluster, "uplink-down").await?;
@@ -43,6 +64,7 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
     .await?;
     let why = output("why vm/web").await?;
     ensure!(why.contains("protected network"), "{why}");
+    ensure!(cluster.vm("web").await?.impaired.is_none());
 
     set_ports("up")?;
     alert_ends(&cluster, "uplink-down").await?;

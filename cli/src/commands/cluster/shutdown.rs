@@ -59,10 +59,18 @@ pub(crate) async fn run(c: &Context) -> Result<ExitCode, CliError> {
 }
 
 pub(crate) async fn resume(c: &Context) -> Result<ExitCode, CliError> {
-    let request = ClusterResumeRequest { change: c.change() };
-    let reply = c.connect().await?.api.cluster_resume(request).await?;
-    c.print(
-        &reply.into_inner(),
-        "✔ the cluster starts its waiting VMs; see: clusterctl vm list",
-    )
+    let mut api = c.connect().await?.api;
+    let before = api
+        .cluster_status(ClusterStatusRequest {})
+        .await?
+        .into_inner();
+    let reply = api
+        .cluster_resume(ClusterResumeRequest { change: c.change() })
+        .await?;
+    let text = if before.quorum && before.shutdown_vms_left.is_none() {
+        "the cluster is not shut down; nothing changed"
+    } else {
+        "✔ the cluster starts its waiting VMs; see: clusterctl vm list"
+    };
+    c.print(&reply.into_inner(), text)
 }

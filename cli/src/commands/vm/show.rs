@@ -1,7 +1,7 @@
 //! Formats a VM for `vm show`.
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{LeaseState, VmSpec, VmView};
+use proto::admin::{LeaseState, VmSpec, VmState, VmView};
 
 use super::changes;
 use super::devices::describe_nic;
@@ -64,6 +64,12 @@ pub(super) fn describe(vm: &VmView) -> String {
     }
     if !vm.held.is_empty() {
         lines.push(format!("held         {}", vm.held));
+    }
+    if vm.state() == VmState::Waiting {
+        lines.push(format!(
+            "waiting      for the reason, see: clusterctl why vm/{}",
+            vm.name
+        ));
     }
     if !vm.memory_on.is_empty() {
         lines.push(format!(

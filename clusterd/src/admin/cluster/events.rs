@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::replicated::state::EVENTS_MAX;
-use cluster_model::scheduling::{failback, failover};
+use cluster_model::scheduling::{failback, failover, health};
 use cluster_model::{ClusterState, Event, Failback, Name, Object, Severity, counted};
 use proto::admin::{
     Check, EventView, EventsRequest, MigrationState, MigrationView, WhyReply, WhyRequest,
@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::admin::error::invalid;
+use crate::admin::node_backend::observed_health;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, EXPIRY_CHECK, node_named};
 use crate::admin::views;
@@ -194,6 +195,13 @@ impl AdminService {
                     .ok_or_else(|| invalid("the VM no longer exists"))?;
                 reply.summary = vm_summary(&state, vm);
                 let soft = self.backend.soft_of(&[id]).await;
+                if let Ok(node) = self.backend.node()
+                    && soft.unknown.is_none()
+                    && let Some(observed) = observed_health(&node).await
+                    && let Some(cause) = health::impairment(&state, &observed, vm)
+                {
+                    reply.summary += &format!("; it is impaired: {cause}");
+                }
                 if let Some(error) = soft.retrying(vm) {
                     reply.summary += &format!("; its node is retrying after an error: {error}");
                 }

@@ -39,7 +39,20 @@ async fn a_low_battery_stops_the_guests_until_the_power_returns() -> anyhow::Res
     );
     cluster.refuses("vm start web", "cluster resume").await?;
     cluster.refuses("-y drain n2", "cluster resume").await?;
-    cluster.does("cluster resume").await?;
+    ensure!(cluster.does("vm show web").await?.contains("why vm/web"));
+    ensure!(
+        cluster
+            .does("why vm/web")
+            .await?
+            .contains("cluster is shut down")
+    );
+    ensure!(cluster.does("cluster resume").await?.contains("starts its"));
+    ensure!(
+        cluster
+            .does("cluster resume")
+            .await?
+            .contains("nothing changed")
+    );
     cluster.wait_running("web").await?;
     cluster.wait_flush("web").await?;
 
