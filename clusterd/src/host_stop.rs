@@ -14,6 +14,7 @@ mod record;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_model::replicated::state::QemuConfig;
 use cluster_model::{NodeId, VmId};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
@@ -29,7 +30,7 @@ use crate::admin::{HOST_HOOK, has_code};
 use crate::config::{Config, OnHostStop, Stop};
 use crate::host::monitors::shut_down_guests;
 use crate::local_client::{self, NoDaemon};
-use crate::node::kept_identity;
+use crate::node::{kept_identity, reserve};
 use crate::service::shutdown;
 
 /// Added to a guest's shutdown timeout, for flushing its disks.
@@ -78,7 +79,15 @@ fn file_error(config: &Config) -> impl FnOnce(std::io::Error) -> HostStopError {
 }
 
 fn save(config: &Config, record: &Record) -> Result<(), HostStopError> {
-    record.save(&config.data_dir).map_err(file_error(config))
+    let mut saved = record.save(&config.data_dir);
+    if saved
+        .as_ref()
+        .is_err_and(|it| it.kind() == std::io::ErrorKind::StorageFull)
+        && reserve::release_part(&config.data_dir).is_ok()
+    {
+        saved = record.save(&config.data_dir);
+    }
+    saved.map_err(file_error(config))
 }
 
 /// A full disk must not keep the guests from shutting down.
@@ -127,6 +136,18 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     let Some(moves) = moves(policy, stop) else {
         return Ok("other nodes will restart this host's VMs after it stops".into());
     };
+    let result = evacuate(config, moves).await;
+    if result.is_err() {
+        // The host stops anyway, and its guests may be running without the daemon.
+        let timeout_s = |_| Some(QemuConfig::SHUTDOWN_TIMEOUT_S);
+        let stopped = shut_down_guests(&config.data_dir, timeout_s, FLUSH_TIMEOUT).await;
+        eprintln!("VMs shut down without the cluster: {}", stopped.len());
+    }
+    result
+}
+
+/// Migrates the VMs if `moves`, and shuts down those that remain.
+async fn evacuate(config: &Config, moves: bool) -> Result<String, HostStopError> {
     let mut api = local_client::api(config).await?;
     let me = own_id(config)?;
     let node = retry(async || own_node(&mut api, me).await).await?.name;
@@ -217,8 +238,8 @@ async fn shut_down_alone(
         |vm: &&VmView| !vm.failover && vm.desired == "running" && vm.state() != VmState::Exported;
     (record.stopped).extend(here.iter().filter(needs_start).map(|vm| vm.name.clone()));
     save_or_warn(config, record);
-    let timeouts_s = (here.iter().map(|vm| (VmId(vm.id), vm.shutdown_timeout_s))).collect();
-    let stopped = shut_down_guests(&config.data_dir, &timeouts_s, FLUSH_TIMEOUT).await;
+    let timeout_s = |id: VmId| Some(here.iter().find(|vm| vm.id == id.0)?.shutdown_timeout_s);
+    let stopped = shut_down_guests(&config.data_dir, timeout_s, FLUSH_TIMEOUT).await;
     for vm in here.iter().filter(|vm| !stopped.contains(&VmId(vm.id))) {
         eprintln!(
             "{} did not shut down; without a quorum, a guest runs only on a storage lease",

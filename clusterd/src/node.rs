@@ -23,7 +23,7 @@ mod identity;
 mod join;
 mod networks;
 mod predecessor;
-mod reserve;
+pub(crate) mod reserve;
 mod restore;
 mod rollback_detection;
 mod serve;

@@ -30,6 +30,15 @@ pub(super) fn release_if_needed(data_dir: &Path) {
     }
 }
 
+/// Releases the space for a small file.
+pub(crate) fn release_part(data_dir: &Path) -> io::Result<()> {
+    const PART_BYTES: u64 = 256 << 10;
+    let file = File::options().write(true).open(path(data_dir))?;
+    file.set_len(file.metadata()?.len().saturating_sub(PART_BYTES))?;
+    // A journaling file system reuses the blocks only after its commit.
+    file.sync_all()
+}
+
 /// Shrinks the reserve when the disk is almost full, and recreates it whenever there is enough space.
 pub(super) async fn keep(data_dir: PathBuf) {
     loop {

@@ -205,3 +205,19 @@ async fn guests_shut_down_although_the_record_cannot_be_saved() -> anyhow::Resul
     ensure!(cluster.vm("web").await?.state() == VmState::Stopped);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guests_shut_down_although_the_daemon_is_down() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::nodes(1)).await?;
+    cluster.create(&TestVm::small("web")).await?;
+    cluster.stop_daemon("n1").await?;
+    let output = clusterd_on(&cluster, "n1", &["host-stops", "--by", "reboot"]).await?;
+    ensure!(
+        output.code != 0 && output.err.contains("without the cluster: 1"),
+        "{output:?}"
+    );
+    cluster.local.kill_node(0);
+    cluster.local.start_node(0)?;
+    cluster.wait_flush("web").await?;
+    cluster.no_loss("web")
+}

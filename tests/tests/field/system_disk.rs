@@ -19,6 +19,7 @@ use proto::admin::{MigrationState, Settings, SettingsSetRequest};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};
 use tests::scrape;
 
+use super::recovery::clusterd_on;
 use super::{followers, run};
 
 /// Too small for the node's reserve, which would hide that the disk is full.
@@ -45,17 +46,49 @@ async fn stalled_disk_pauses_no_other_node() -> anyhow::Result<()> {
     survive(Disk::freeze, 1).await
 }
 
-/// Injects the fault twice into one node. Its log stalls within `commits`.
-async fn survive(inject: fn(&Disk) -> anyhow::Result<Fault>, commits: u32) -> anyhow::Result<()> {
-    if !tests::all_or_skip("system_disk") {
+#[tokio::test]
+async fn guests_return_after_a_reboot_with_a_full_disk() -> anyhow::Result<()> {
+    if !enter_namespace()? {
         return Ok(());
+    }
+    let mut cluster = TestCluster::start(Setup::nodes(1)).await?;
+    let disks = move_to_own_disks(&mut cluster).await?;
+    cluster.create(&TestVm::small("db")).await?;
+    fs::write(
+        cluster.local.nodes[0].folder.join("reserve"),
+        vec![1; 4 << 20],
+    )?;
+    let fault = disks[0].fill()?;
+    let stopped = clusterd_on(&cluster, "n1", &["host-stops", "--by", "reboot"]).await?;
+    drop(fault);
+    let started = clusterd_on(&cluster, "n1", &["host-started"]).await?;
+    ensure!(
+        started.out.contains("VMs started: 1"),
+        "{stopped:?} {started:?}"
+    );
+    cluster.wait_flush("db").await?;
+    cluster.no_loss("db")
+}
+
+/// Returns false if the test is skipped.
+fn enter_namespace() -> anyhow::Result<bool> {
+    if !tests::all_or_skip("system_disk") {
+        return Ok(false);
     }
     if !Path::new("/dev/loop-control").exists() || unshare(CloneFlags::CLONE_NEWNS).is_err() {
         host_util::skip!("system_disk", "needs loop devices and a mount namespace");
-        return Ok(());
+        return Ok(false);
     }
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
+    Ok(true)
+}
+
+/// Injects the fault twice into one node. Its log stalls within `commits`.
+async fn survive(inject: fn(&Disk) -> anyhow::Result<Fault>, commits: u32) -> anyhow::Result<()> {
+    if !enter_namespace()? {
+        return Ok(());
+    }
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let disks = move_to_own_disks(&mut cluster).await?;
     let (victim, others) = followers(&cluster).await?;

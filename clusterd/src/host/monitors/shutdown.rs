@@ -1,6 +1,5 @@
 //! Shuts guests down through their monitors alone. That changes no owner, so it needs no quorum.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,28 +10,28 @@ use super::directory::{client, vm_of};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shuts down the running guests among `timeouts_s`, and returns those that have stopped. Each gets its timeout, and then
+/// Shuts down the running guests that have a timeout, and returns those that have stopped. Each gets its timeout, and then
 /// `flush_timeout` for its disks.
 pub(crate) async fn shut_down_guests(
     data_dir: &Path,
-    timeouts_s: &BTreeMap<VmId, u32>,
+    timeout_s: impl Fn(VmId) -> Option<u32>,
     flush_timeout: Duration,
 ) -> Vec<VmId> {
     let folders = std::fs::read_dir(data_dir.join("vms"))
         .into_iter()
         .flatten();
-    let stops = (folders.flatten()).map(|entry| shut_down(entry.path(), timeouts_s, flush_timeout));
+    let stops = (folders.flatten()).map(|entry| shut_down(entry.path(), &timeout_s, flush_timeout));
     let stopped = futures::future::join_all(stops).await;
     stopped.into_iter().flatten().collect()
 }
 
 async fn shut_down(
     folder: PathBuf,
-    timeouts_s: &BTreeMap<VmId, u32>,
+    timeout_s: impl Fn(VmId) -> Option<u32>,
     flush_timeout: Duration,
 ) -> Option<VmId> {
     let vm = vm_of(&folder)?;
-    let (timeout_s, mut client) = (*timeouts_s.get(&vm)?, client(&folder));
+    let (timeout_s, mut client) = (timeout_s(vm)?, client(&folder));
     let stop = async {
         let mut is_asked = false;
         loop {
