@@ -96,7 +96,9 @@ fn examine(state: &ClusterState, observed: &Observed, with_quorum: bool) -> Asse
         let quorum = with_quorum
             .then(|| check_quorum(state, observed, &lost).err())
             .flatten();
-        quorum.or_else(|| counter_example(state, observed, scenario, &lost))
+        quorum
+            .or_else(|| counter_example(state, observed, scenario, &lost))
+            .or_else(|| impaired_restart(&fleet, scenario, &lost))
     };
     let (single, multiple): (Vec<&Scenario>, Vec<&Scenario>) = reserve
         .scenarios
@@ -182,6 +184,41 @@ fn counter_example(
     }
     (scenario.ineligible.is_some() || scenario.failure.is_some())
         .then(|| lack_of_capacity(state, observed, scenario, lost))
+}
+
+/// Describes a VM that would restart on a host that lacks one of its needs. Placement allows that as a last resort.
+fn impaired_restart(
+    fleet: &Fleet<'_>,
+    scenario: &Scenario,
+    lost: &BTreeSet<NodeId>,
+) -> Option<String> {
+    let state = fleet.state;
+    // The simulation is too slow to run for every scenario.
+    let vms = || lost.iter().flat_map(|node| state.owned_by(*node));
+    scenario
+        .destinations()
+        .find(|at| vms().any(|vm| fleet.lost_need(vm, *at).is_some()))?;
+    let simulation = run(
+        state,
+        fleet.observed,
+        lost,
+        AllowedDisruption::FreeCapacity,
+        0,
+    )
+    .ok()?;
+    simulation.vms.into_iter().find_map(|(vm, outcome)| {
+        let Outcome::Restarts(node) = outcome else {
+            return None;
+        };
+        let need = fleet.lost_need(&state.vms[&vm], fleet.position(node)?)?;
+        Some(format!(
+            "if {} were lost, {} would be impaired on {}: {}",
+            names(state, lost),
+            state.vm_label(vm),
+            state.node_label(node),
+            need.describe(state)
+        ))
+    })
 }
 
 fn lack_of_capacity(

@@ -138,6 +138,15 @@ impl Fleet<'_> {
             })
     }
 
+    /// Returns a need that a host lacks, unlike the VM's owner.
+    pub(crate) fn lost_need<'a>(&'a self, vm: &'a Vm, to: usize) -> Option<Need<'a>> {
+        let owner = vm.ownership.owner.filter(|_| self.hosts[to].has_fault)?;
+        let mut offers =
+            std::iter::zip(self.offers(vm, self.position(owner)?), self.offers(vm, to));
+        let at = offers.position(|(here, there)| here != Some(false) && there == Some(false))?;
+        needs(self.state, vm, self.node_id(to)).nth(at)
+    }
+
     /// Whether a host is known to offer all that a unit needs. A bridge may have no uplink on any host.
     pub(crate) fn serves(&self, unit: &[VmDemand<'_>], to: usize) -> bool {
         !self.hosts[to].is_silent

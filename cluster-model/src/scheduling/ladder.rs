@@ -47,6 +47,8 @@ pub struct Ladder {
     since_ms: BTreeMap<(NodeId, Need<'static>), u64>,
     /// The time since which a VM has suffered from such a lack. Redirected I/O, for example, may work for hours first.
     impaired_ms: BTreeMap<(NodeId, VmId), u64>,
+    /// The time since which only the wait for a migration has kept a VM from restarting.
+    postponed_ms: BTreeMap<VmId, u64>,
 }
 
 /// A step that is due, the most drastic last.
@@ -55,8 +57,6 @@ enum Step {
     Migrate,
     /// Restart only if no migration is possible.
     MigrateOrRestart,
-    /// Restart if the VM is still waiting for its migration, too.
-    Hurry,
     Restart,
 }
 
@@ -78,6 +78,7 @@ impl Ladder {
         observed: &Observed,
         steady_ms: u64,
     ) -> Vec<Command> {
+        let postponed_ms = std::mem::take(&mut self.postponed_ms);
         let due = self.due(state, observed, steady_ms);
         if due.is_empty()
             || state.scheduling.disarmed.is_some()
@@ -89,15 +90,28 @@ impl Ladder {
         // The fault itself may have ended a migration, so the ladder makes an attempt of its own.
         let mobility = Mobility::counting(state, observed, |it| it.cause == cause(state));
         let commands = due.into_iter().filter_map(|(vm, step, need)| {
-            if step != Step::Restart {
-                match migrate(&mut fleet, &mobility, vm, need) {
-                    Ok(commands) => return Some(commands),
-                    Err(Obstacle::Lasts) if step >= Step::MigrateOrRestart => {}
-                    Err(Obstacle::Waits) if step >= Step::Hurry => {}
-                    Err(_) => return None,
+            let obstacle = match step {
+                Step::Restart => Obstacle::Lasts,
+                Step::Migrate | Step::MigrateOrRestart => {
+                    match migrate(&mut fleet, &mobility, vm, need) {
+                        Ok(commands) => return Some(commands),
+                        Err(obstacle) => obstacle,
+                    }
+                }
+            };
+            if step == Step::Migrate || obstacle == Obstacle::Rests {
+                return None;
+            }
+            let (command, to) = restart(&mut fleet, vm, need)?;
+            if obstacle == Obstacle::Waits {
+                let since_ms = postponed_ms.get(&vm.id).copied().unwrap_or(steady_ms);
+                self.postponed_ms.insert(vm.id, since_ms);
+                if steady_ms.saturating_sub(since_ms) < MIGRATION_MS_MAX {
+                    return None;
                 }
             }
-            restart(&mut fleet, vm, need).map(|command| vec![command])
+            fleet.promise_start(vm, to);
+            Some(vec![command])
         });
         commands.take(AT_ONCE).flatten().collect()
     }
@@ -171,6 +185,13 @@ pub fn moves_failed_start(state: &ClusterState, vm: VmId) -> bool {
         && state.vms.get(&vm).is_some_and(may_move)
 }
 
+/// Whether a VM keeps its host after a start for whose failure the host is to blame. One that the ladder cannot move is
+/// released once, so that placement can try another host.
+pub fn retries_failed_start(state: &ClusterState, vm: VmId) -> bool {
+    let has_no_other_host = |vm: &Vm| vm.failed_on.iter().eq(&vm.ownership.owner);
+    moves_failed_start(state, vm) || state.vms.get(&vm).is_some_and(has_no_other_host)
+}
+
 /// Lists what a node lacks while another one has it, apart from uplinks.
 fn lacks_alone(state: &ClusterState, observed: &Observed, load: &NodeLoad) -> Vec<Need<'static>> {
     let is_reached = |id: &VolumeId| {
@@ -227,7 +248,6 @@ fn uplink_step(
     });
     let should_send = vm.desired == Desired::Running && !vm.wishes.paused && !vm.exported;
     Some(match uplinks.min()?.filter(|_| should_send) {
-        Some(MIGRATION_MS_MAX..) => Step::Hurry,
         Some(UPLINK_GRACE_MS..) => Step::MigrateOrRestart,
         _ => Step::Migrate,
     })
@@ -294,7 +314,8 @@ fn rests(fleet: &Fleet<'_>, item: &VmDemand<'_>) -> bool {
     last.is_some_and(|(age_ms, earlier)| age_ms < REST_MS << REST_DOUBLINGS_MAX.min(earlier))
 }
 
-fn restart(fleet: &mut Fleet<'_>, vm: &Vm, need: Need<'_>) -> Option<Command> {
+/// Returns the command that releases a VM, and the node that would then start it.
+fn restart(fleet: &mut Fleet<'_>, vm: &Vm, need: Need<'_>) -> Option<(Command, NodeId)> {
     let state = fleet.state;
     let node = vm.ownership.owner.filter(|_| state.may_leave(vm))?;
     let unit = [fleet.live_item(vm, false)];
@@ -308,8 +329,7 @@ fn restart(fleet: &mut Fleet<'_>, vm: &Vm, need: Need<'_>) -> Option<Command> {
         &format!("{}, so it restarts on another node", need.describe(state)),
         fleet,
     );
-    fleet.promise_start(vm, choice.node);
-    Some(match state.scheduling.isolated.get(&node) {
+    let command = match state.scheduling.isolated.get(&node) {
         None => Command::GiveUp {
             vm: vm.id,
             expects: vm.ownership.token,
@@ -322,5 +342,6 @@ fn restart(fleet: &mut Fleet<'_>, vm: &Vm, need: Need<'_>) -> Option<Command> {
             release: [vm.id].into(),
             why,
         }),
-    })
+    };
+    Some((command, choice.node))
 }

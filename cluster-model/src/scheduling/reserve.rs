@@ -39,6 +39,13 @@ pub(crate) struct Scenario {
     relations: BTreeSet<usize>,
 }
 
+impl Scenario {
+    /// Lists the hosts that would receive VMs.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = usize> {
+        self.needs.iter().map(|need| need.0)
+    }
+}
+
 pub(crate) struct Reserve<'s> {
     pub(crate) scenarios: Vec<Scenario>,
     /// Whether the scenarios cover every combination that the settings name.

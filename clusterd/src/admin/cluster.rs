@@ -145,7 +145,7 @@ impl AdminService {
             )
         };
         let soft = self.backend.soft_of(&[]).await;
-        let observed = soft.observed();
+        let observed = self.observed_with_health(&soft).await;
         let not_tolerated = self
             .plan(move |state| admission::assess(state, &observed).one_loss)
             .await?;

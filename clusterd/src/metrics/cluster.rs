@@ -35,8 +35,13 @@ pub fn unconfirmed(page: &mut Page) {
     page.flag(TOLERATES_NODE_LOSS, &[], false);
 }
 
-/// Adds a series for each VM that runs but is impaired.
+/// Adds a series for each VM that runs but is impaired, and accounts for faulty hosts in the tolerance of a loss.
 pub(crate) fn impairments(page: &mut Page, state: &ClusterState, observed: &Observed) {
+    if observed.nodes.values().any(|load| load.has_fault())
+        && admission::assess(state, observed).one_loss.is_some()
+    {
+        page.flag(TOLERATES_NODE_LOSS, &[], false);
+    }
     let impaired =
         (state.vms.values()).filter_map(|vm| Some((vm, health::impairment(state, observed, vm)?)));
     for (vm, cause) in impaired.take(IMPAIRED_SERIES_MAX) {

@@ -65,6 +65,17 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
     let why = output("why vm/web").await?;
     ensure!(why.contains("protected network"), "{why}");
     ensure!(cluster.vm("web").await?.impaired.is_none());
+    for line in ["status", "ha status"] {
+        let text = cluster.ctl(&Vec::from_iter(line.split(' '))).await?.out;
+        ensure!(text.contains("web would be impaired"), "{text}");
+    }
+    wait_until("the metric", async || {
+        let series = tests::scrape::figures(&cluster, "n3").await?;
+        let is_zero =
+            |(name, value): (&String, &f64)| name.ends_with("tolerates_node_loss") && *value == 0.0;
+        Ok(series.iter().any(is_zero).then_some(()))
+    })
+    .await?;
 
     set_ports("up")?;
     alert_ends(&cluster, "uplink-down").await?;

@@ -4,7 +4,7 @@ use super::*;
 use crate::replicated::state::NicSpec;
 use crate::scheduling::fleet::NodeLoad;
 use crate::scheduling::ladder::Ladder;
-use crate::scheduling::{balance, health, moves};
+use crate::scheduling::{admission, balance, health, moves};
 
 const UP: Option<u64> = None;
 const DOWN: Option<u64> = Some(30_000);
@@ -165,20 +165,45 @@ fn the_balancer_avoids_failed_uplinks() {
 const LATE: Option<u64> = Some(40_000);
 
 #[test]
-fn a_vm_restarts_only_when_its_migration_fails_or_never_ends() {
-    for (fails, down_ms) in [(true, LATE), (false, Some(630_000))] {
-        let mut world = world();
-        let vm = run(&mut world, "web", 100, |_| {});
-        assert_eq!(moves_with(&mut world, [LATE, UP, DOWN]), [(vm, N2)]);
-        moves_with(&mut world, [LATE, UP, DOWN]);
-        if fails {
-            world.abort(world.state.open_migration(vm).unwrap().id);
+fn a_vm_restarts_when_its_migration_fails() {
+    let mut world = world();
+    let vm = run(&mut world, "web", 100, |_| {});
+    assert_eq!(moves_with(&mut world, [LATE, UP, DOWN]), [(vm, N2)]);
+    moves_with(&mut world, [LATE, UP, DOWN]);
+    world.abort(world.state.open_migration(vm).unwrap().id);
+    moves_with(&mut world, [LATE; 3]);
+    assert!(!world.vm(vm).leaves);
+    moves_with(&mut world, [LATE, UP, DOWN]);
+    assert!(world.vm(vm).leaves);
+}
+
+#[test]
+fn a_migration_gets_ten_minutes_even_after_a_long_shared_outage() {
+    let (mut world, mut ladder) = (world(), Ladder::default());
+    let vm = run(&mut world, "web", 100, |_| {});
+    for (minute, other) in [(1, DOWN), (20, UP), (21, UP), (30, UP), (31, UP)] {
+        let now_ms = minute * 60_000;
+        let observed = reports(&world, [Some(now_ms), other, DOWN]);
+        for command in ladder.look(&world.state, &observed, now_ms) {
+            world.done(command);
         }
-        moves_with(&mut world, [down_ms; 3]);
-        assert!(!world.vm(vm).leaves);
-        moves_with(&mut world, [down_ms, UP, DOWN]);
-        assert!(world.vm(vm).leaves);
+        assert_eq!(world.vm(vm).leaves, minute == 31);
     }
+}
+
+#[test]
+fn capacity_behind_a_failed_uplink_is_no_reserve() {
+    let mut world = world();
+    run(&mut world, "web", 600, |_| {});
+    world.running("other", 600, N2);
+    let problem = |uplinks| admission::assess(&world.state, &reports(&world, uplinks)).one_loss;
+    assert_eq!(problem([UP, DOWN, UP]), None);
+    assert_eq!(problem([DOWN; 3]), None);
+    let text = problem([UP, UP, DOWN]).unwrap();
+    assert!(
+        text.contains("web") && text.contains("uplink of bridge br0"),
+        "{text}"
+    );
 }
 
 #[test]

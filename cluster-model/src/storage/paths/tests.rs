@@ -7,7 +7,7 @@ use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{FenceClass, OwnershipCause};
 use crate::scheduling::fleet::{NodeLoad, Observed};
-use crate::scheduling::ladder::{REDIRECTED_PATIENCE_MS, moves_failed_start};
+use crate::scheduling::ladder::{REDIRECTED_PATIENCE_MS, retries_failed_start};
 use crate::testing::World;
 
 const S: NodeId = NodeId(1);
@@ -209,12 +209,29 @@ fn a_brief_wait_on_a_long_lost_path_restarts_nothing() {
 }
 
 #[test]
+fn the_only_host_of_a_vm_without_failover_keeps_trying() {
+    let mut world = World::new(1, 1_024);
+    let vm = world.create("a", 64);
+    world.state.vms.get_mut(&vm).unwrap().spec.failover = false;
+    let expects = world.start(vm, S);
+    assert!(!retries_failed_start(&world.state, vm));
+    world.done(Command::Release {
+        vm,
+        node: S,
+        expects,
+        reason: ReleaseReason::StartFailed("timeout".into()),
+    });
+    world.start(vm, S);
+    assert!(retries_failed_start(&world.state, vm));
+}
+
+#[test]
 fn failed_starts_count_against_a_vm_after_two_hosts() {
     let mut world = World::new(3, 1_024);
     let vm = world.create("a", 64);
     for (node, expected) in [(S, true), (NodeId(2), true), (NodeId(3), false)] {
         let expects = world.start(vm, node);
-        assert_eq!(moves_failed_start(&world.state, vm), expected);
+        assert_eq!(retries_failed_start(&world.state, vm), expected);
         world.done(Command::Release {
             vm,
             node,

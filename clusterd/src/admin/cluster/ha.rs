@@ -2,7 +2,9 @@
 
 use cluster_model::replicated::limits::MEMORY_MIB;
 use cluster_model::scheduling::description::Description;
-use cluster_model::{ClusterState, Command, Liveness, Node, OnIsolation, SchedulingCommand, Vm};
+use cluster_model::{
+    ClusterState, Command, Liveness, Node, Observed, OnIsolation, SchedulingCommand, Vm,
+};
 use proto::admin::{
     CapacityReply, CapacityRequest, Done, HaArmRequest, HaDisarmRequest, HaSimulateReply,
     HaSimulateRequest, HaStatusReply, HaStatusRequest, PausingVm, PlanExportReply,
@@ -36,12 +38,8 @@ fn pausing(state: &ClusterState, soft: &SoftState) -> Vec<PausingVm> {
 }
 
 impl AdminService {
-    pub(in crate::admin) async fn ha_status(
-        &self,
-        _: &Principal,
-        _: HaStatusRequest,
-    ) -> Result<HaStatusReply, Status> {
-        let soft = self.backend.soft().await;
+    /// Returns the observations on which the tolerance of failures depends.
+    pub(super) async fn observed_with_health(&self, soft: &SoftState) -> Observed {
         let mut observed = soft.observed();
         if let Ok(node) = self.backend.node()
             && soft.unknown.is_none()
@@ -49,6 +47,16 @@ impl AdminService {
         {
             (observed.nodes, observed.isolated) = (health.nodes, health.isolated);
         }
+        observed
+    }
+
+    pub(in crate::admin) async fn ha_status(
+        &self,
+        _: &Principal,
+        _: HaStatusRequest,
+    ) -> Result<HaStatusReply, Status> {
+        let soft = self.backend.soft().await;
+        let observed = self.observed_with_health(&soft).await;
         self.plan(move |state| {
             let is_pending = |node: &&Node| match &state.scheduling.disarmed {
                 Some(disarmed) => {
