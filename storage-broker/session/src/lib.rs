@@ -97,6 +97,11 @@ pub trait Session: Send + Sync {
     /// Whether the session is not known to have ended.
     fn is_open(&self) -> bool;
 
+    /// Whether the server granted write access at the sign-in, if it states that.
+    fn is_writable(&self) -> bool {
+        true
+    }
+
     /// Restarts any timeout after which this host would give the session up.
     fn keep_waiting(&self) {}
 

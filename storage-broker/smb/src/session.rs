@@ -138,6 +138,10 @@ impl Session for SmbSession {
         self.tree.link.is_open()
     }
 
+    fn is_writable(&self) -> bool {
+        self.tree.is_writable
+    }
+
     fn keep_waiting(&self) {
         self.tree.link.keep_waiting();
     }

@@ -75,6 +75,8 @@ struct State {
     /// The end of the pause after a refused sign-in, and the reason.
     refusal: Option<(Instant, String)>,
     sessions: HashMap<Purpose, Entry>,
+    /// Whether the newest session has write access.
+    is_writable: bool,
 }
 
 impl Entry {
@@ -97,6 +99,7 @@ impl Pool {
                 policy: Policy::default(),
                 refusal: None,
                 sessions: HashMap::new(),
+                is_writable: true,
             }),
         }
     }
@@ -122,6 +125,10 @@ impl Pool {
 
     pub(super) fn account(&self) -> u64 {
         self.state.locked().account
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.state.locked().is_writable
     }
 
     pub(super) fn is_recorded(&self) -> bool {
@@ -242,6 +249,13 @@ impl Pool {
                 "its {IDENTITY_FILE} is missing or belongs to another volume; check that the server has the right storage there"
             )));
         }
+        let mut state = self.state.locked();
+        if session.is_writable() && !state.is_writable {
+            state
+                .sessions
+                .retain(|purpose, _| matches!(purpose, Purpose::Vm(_)));
+        }
+        state.is_writable = session.is_writable();
         let users = Arc::default();
         Ok(SignedIn {
             session,
@@ -272,11 +286,14 @@ impl Pool {
     }
 
     /// Tries a refused account whenever that is allowed. The other nodes wait for this one, even if it needs no session.
+    /// Likewise, only a new session learns that a share is writable again.
     pub(super) async fn retry_refusals(&self) {
         loop {
             tokio::time::sleep(HARMLESS_PAUSE).await;
             let is_refused = self.state.locked().policy.is_refused;
-            if is_refused && let Err(error) = self.sign_in(false).await {
+            if (is_refused || !self.is_writable())
+                && let Err(error) = self.sign_in(false).await
+            {
                 tracing::debug!(%error, "cannot sign in yet");
             }
         }

@@ -75,7 +75,8 @@ impl SessionServer {
                 let (owner_cluster_id, volume_uuid) = identity.unwrap_or_default();
                 wire::VolumeProbe {
                     reachable: true,
-                    writable: true,
+                    // Adding a volume tests a write, whose error is more precise.
+                    writable: self.shared.pool.is_writable() || !self.shared.pool.is_recorded(),
                     owner_cluster_id,
                     volume_uuid,
                     size_bytes: space.size_bytes,

@@ -17,6 +17,7 @@ use crate::network_lab::{NODES, Server, start_server};
 
 /// The servers' address on the storage network.
 pub const ADDRESS: &str = "10.78.2.100";
+const FAULTY_ADDRESS: &str = "10.78.2.12";
 
 /// The server of the volume `store`.
 pub enum Storage {
@@ -96,6 +97,19 @@ impl Storage {
                 let config = fs::read_to_string(smb_conf(samba))?;
                 fs::write(smb_conf(samba), format!("{config}read only = {is_on}\n"))?;
                 samba.crash_and_restart();
+            }
+            (Storage::Smb(samba), RefuseOneHost, _) => {
+                // Samba replaces %I with the client's address.
+                let file = |client: &str| samba.path().with_file_name(format!("{client}.conf"));
+                fs::write(file(FAULTY_ADDRESS), format!("read only = {is_on}\n"))?;
+                if is_on {
+                    let config = fs::read_to_string(smb_conf(samba))?;
+                    fs::write(
+                        smb_conf(samba),
+                        format!("{config}include = {}\n", file("%I").display()),
+                    )?;
+                    samba.crash_and_restart();
+                }
             }
             (Storage::Smb(samba), RefuseSignIns, true) => {
                 samba.disable_account();

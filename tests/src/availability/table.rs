@@ -241,7 +241,7 @@ pub const FAULTS: &[Fault] = &[
     fault("san-one-way", &[Cable(San, NoReceive)], PATH, PATH_LOST),
     fault("san-mtu", &[Cable(San, SmallMtu)], PATH, PATH_LOST),
     fault("path-cut", &[Action::CutPath], PATH, PATH_LOST),
-    fault("writes-refused", &[Storage(StorageFault::RefuseOneHost)], PATH, PATH_LOST).only(&[Volume::Lun], WRITERS),
+    fault("writes-refused", &[Storage(StorageFault::RefuseOneHost)], PATH, PATH_LOST).only(&[Volume::Smb, Volume::Lun], WRITERS),
     fault("new-login", &[Storage(StorageFault::NewLogin), Kill("storage-broker")], PATH, None).only(&[Volume::Lun], WRITERS),
 
     fault("bridge-recreated", &[Action::RecreateBridge], BRIDGE, None),
