@@ -22,10 +22,10 @@ use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 
 use self::directory::{client, private_directory};
-use self::spawn::first_status;
+use self::spawn::{NoStatus, first_status};
 use super::confine::Confiner;
 use super::process;
-
+use super::progress::Worker;
 use super::reserved_ports::ReservedPorts;
 
 mod condition;
@@ -47,6 +47,8 @@ pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
 
 /// A monitor found at startup is killed if it does not answer within this time, because its state is unknown.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit for such a monitor that is busy. No VM starts or stops here meanwhile, and systemd waits 90 s for the daemon.
+const FOUND_BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A killed process is gone within this time, unless it hangs in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,7 +83,7 @@ impl Monitors {
         confiner: Confiner,
     ) -> std::io::Result<Monitors> {
         let monitors = Monitors::new(program, data_dir, confiner)?;
-        monitors.discover().await;
+        monitors.discover(true).await;
         Ok(monitors)
     }
 
@@ -108,10 +110,16 @@ impl Monitors {
         })
     }
 
-    pub(crate) async fn discover(&self) {
+    /// A hardware watchdog is not fed until this ends, so a busy monitor then gets no extra time.
+    pub(crate) async fn discover(&self, has_watchdog: bool) {
+        let limit = if has_watchdog {
+            FOUND_TIMEOUT
+        } else {
+            FOUND_BUSY_TIMEOUT
+        };
         let found = process::of_subfolders(&self.inner.folder).into_iter();
         let found: Vec<_> = found
-            .map(|(pid, folder)| self.reconnect(folder.into(), pid))
+            .map(|(pid, folder)| self.reconnect(folder.into(), pid, limit))
             .collect();
         futures::future::join_all(found).await;
         self.forget_ended();
@@ -125,15 +133,24 @@ impl Monitors {
         self.inner.are_all_known.get().is_some()
     }
 
-    async fn reconnect(&self, folder: Arc<Path>, pid: u32) {
+    async fn reconnect(&self, folder: Arc<Path>, pid: u32, limit: Duration) {
         if process::is_exiting(pid).unwrap_or(false) {
             // It cannot answer.
             return self.watch_blocked(folder, pid);
         }
         let client = client(&folder);
         let is_alive = || process::belongs(pid, &folder);
-        // The hardware watchdog waits for this, so a busy monitor gets no extra time.
-        match first_status(&client, is_alive, None, FOUND_TIMEOUT).await {
+        let status = first_status(&client, is_alive, Worker::Process(pid), FOUND_TIMEOUT);
+        let timed_out = |_| {
+            Err(NoStatus::TimedOut {
+                within: limit,
+                last_error: "no answer".into(),
+            })
+        };
+        match tokio::time::timeout(limit, status)
+            .await
+            .unwrap_or_else(timed_out)
+        {
             Ok(status) => {
                 tracing::info!(pid, vm = status.vm_id, phase = ?status.phase(), "reconnected to a monitor");
                 self.watch(folder, pid, status, client);

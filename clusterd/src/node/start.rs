@@ -198,8 +198,10 @@ impl NodeHandle {
             rollback_detection::check(data_dir)?;
         }
         let monitors = Monitors::new(config.vmm.clone(), data_dir, confiner).map_err(failed)?;
-        let found = monitors.clone();
-        let discovery = async move { found.discover().await }.boxed().shared();
+        let (found, has_watchdog) = (monitors.clone(), config.watchdog.is_some());
+        let discovery = async move { found.discover(has_watchdog).await }
+            .boxed()
+            .shared();
         let (raft, _) = tokio::join!(
             raft::start_cluster(options, Arc::new(shared.dialer.clone())),
             tokio::time::timeout(DISCOVERY_WAIT, discovery.clone())

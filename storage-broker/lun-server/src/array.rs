@@ -31,6 +31,11 @@ pub trait Array: Device {
         Ok(BTreeSet::new())
     }
 
+    /// Asks each working path for the LUN's identifier. Fails only if a path leads to another LUN.
+    fn verify_paths(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Unregisters a path and registers it again. Fails unless another path of this host keeps the reservation.
     fn renew(&self, _path: &str, _key: HostKey) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

@@ -294,6 +294,10 @@ impl Array for OpenDevice {
         Ok(results.into_keys().collect())
     }
 
+    fn verify_paths(&self) -> io::Result<()> {
+        self.on_each_path(|_| Ok(())).map(drop)
+    }
+
     fn renew(&self, name: &str, key: HostKey) -> io::Result<()> {
         let register = |name: &str| {
             let path = self.open_verified(name)?;

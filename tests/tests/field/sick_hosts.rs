@@ -369,3 +369,43 @@ async fn silent_monitor_does_not_delay_the_lease_of_a_new_daemon() -> anyhow::Re
     kill(silent, Signal::SIGCONT)?;
     keeps_running(&cluster).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_daemon_does_not_kill_a_busy_monitor() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::nodes(1)).await?;
+    cluster.stop_daemon("n1").await?;
+    let folder = cluster.local.nodes[0].folder.join("vms/1-1");
+    std::fs::create_dir_all(&folder)?;
+    // The daemon recognizes a monitor by its command line. This one stays runnable for longer than an idle one may take.
+    let mut busy = tokio::process::Command::new("nice")
+        .args(["bash", "-c", "while ((SECONDS < 20)); do :; done"])
+        .arg(folder.join("config"))
+        .spawn()?;
+    cluster.local.start_node(0)?;
+    ensure!(busy.wait().await?.success());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn whole_device_is_not_written_while_a_path_leads_to_another_lun() -> anyhow::Result<()> {
+    let mut setup = Setup::nodes(1);
+    let array = start_array(&mut setup)?;
+    let cluster = TestCluster::start(setup).await?;
+    cluster
+        .does("volume add store dev:/dev/mock/lun?fence=scsi-pr")
+        .await?;
+    cluster
+        .does("vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk store")
+        .await?;
+    keeps_running(&cluster).await?;
+    array.remap_second_paths("n1", "blank");
+    alert(&cluster, "volume-silent").await?;
+    let before = array.writes("n1");
+    wait_until("the impairment", async || {
+        Ok(cluster.vm("db").await?.impaired)
+    })
+    .await?;
+    ensure!(array.writes("n1") == before && array.keys("blank").is_empty());
+    array.remap_second_paths("n1", "lun");
+    keeps_running(&cluster).await
+}

@@ -77,7 +77,7 @@ impl Monitor {
     pub fn stands_still(&self) -> bool {
         let phase = self.status.phase();
         let runs = matches!(phase, wire::Phase::Running | wire::Phase::Unspecified);
-        !runs && !self.status.writes_unanswered
+        !runs && !self.status.runs_without_disks && !self.status.writes_unanswered
     }
 
     /// Returns the monitor's current or last migration.
@@ -394,5 +394,30 @@ impl Monitor {
 
     pub(super) fn is_gone(&self) -> bool {
         process::is_gone(self.pid, &self.folder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_guest_that_runs_during_a_rekey_does_not_stand_still() {
+        let folder = tempfile::tempdir().unwrap();
+        for runs_without_disks in [false, true] {
+            let status = wire::MonitorStatus {
+                phase: wire::Phase::Refused.into(),
+                runs_without_disks,
+                ..Default::default()
+            };
+            let monitor = Monitor {
+                folder: folder.path().into(),
+                pid: 0,
+                status: status.into(),
+                incoming: None,
+                client: super::super::client(folder.path()),
+            };
+            assert_eq!(monitor.stands_still(), !runs_without_disks);
+        }
     }
 }

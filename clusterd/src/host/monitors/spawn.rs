@@ -204,7 +204,7 @@ impl Monitors {
         let client = client(&folder);
         // Use the child's handle, because a new process briefly has no command line.
         let is_alive = || matches!(child.try_wait(), Ok(None));
-        match first_status(&client, is_alive, Some(Worker::Family(pid)), within).await {
+        match first_status(&client, is_alive, Worker::Family(pid), within).await {
             Ok(status) => {
                 tracing::info!(pid, vm = status.vm_id, incoming, "monitor started");
                 for measure in status.measures.iter().filter(|measure| !measure.applied) {
@@ -310,7 +310,7 @@ pub(super) enum NoStatus {
 pub(super) async fn first_status(
     client: &MonitorClient<Channel>,
     mut is_alive: impl FnMut() -> bool,
-    worker: Option<Worker>,
+    worker: Worker,
     within: Duration,
 ) -> Result<wire::MonitorStatus, NoStatus> {
     let (mut client, mut pause) = (client.clone(), Duration::from_millis(2));
@@ -329,10 +329,7 @@ pub(super) async fn first_status(
             pause = (pause * 2).min(Duration::from_millis(50));
         }
     };
-    let status = match worker {
-        Some(worker) => worker.timeout(within, poll).await,
-        None => tokio::time::timeout(within, poll).await.ok(),
-    };
+    let status = worker.timeout(within, poll).await;
     let last_error = last_error.unwrap_or_else(|| "no answer".to_owned());
     status.unwrap_or(Err(NoStatus::TimedOut { within, last_error }))
 }

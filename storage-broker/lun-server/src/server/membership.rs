@@ -228,6 +228,22 @@ impl Shared {
             () = session.gate.closed() => tracing::warn!(key = %session.key, "a LUN no longer accepts this host's key"),
             () = self.watch_paths(session, paths) => {}
             () = self.watch_writes(session) => {}
+            () = self.watch_identity(session), if self.format == Format::Whole => {}
+        }
+    }
+
+    /// Returns when a path leads to another LUN. A whole device has no label that would show this.
+    async fn watch_identity(&self, session: &Session) {
+        loop {
+            self.runtime.sleep(CHECK_INTERVAL).await;
+            let array = session.gate.array.clone();
+            let verified: Result<()> = self
+                .runtime
+                .blocking(move || Ok(array.verify_paths()?))
+                .await;
+            if verified.is_err() {
+                return;
+            }
         }
     }
 
