@@ -22,7 +22,8 @@ SEED = os.environ.get("BATON_FUZZ_SEED", "1")
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance"
 CHECKS += ",response_schema_conformance"
 # Streams and long polls do not end in time, and OIDC redirects to another server.
-EXCLUDED_PATHS = "/(watch|wait|console|screen|session/oidc|callback)$"
+# A shutdown would stop the VM that other routes need.
+EXCLUDED_PATHS = "/(cluster/shutdown|watch|wait|console|screen|session/oidc|callback)$"
 
 
 @pytest.fixture(scope="module")

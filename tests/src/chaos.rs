@@ -462,7 +462,7 @@ impl World {
                     self.cluster.api().await?.api.vm_start(request).await?;
                     return Ok(None);
                 }
-                Ok((vm.state() == VmState::Running).then_some(()))
+                Ok((vm.state() == VmState::Running && vm.impaired.is_none()).then_some(()))
             })
             .await?;
             match name {
