@@ -30,7 +30,7 @@ pub(crate) struct Gate {
 struct State {
     is_open: bool,
     writes: usize,
-    /// Those of `writes` that have succeeded, and only wait for the settle time.
+    /// Those of `writes` that the array has accepted or refused, and that only wait for the settle time.
     settling: usize,
     settle: Duration,
     paths: BTreeSet<String>,
@@ -81,7 +81,7 @@ impl Gate {
         self.until(|state| state.writes == 0).await;
     }
 
-    /// Like [`Gate::drain`], but does not wait for successful writes to settle, which is no sign of a failed device.
+    /// Like [`Gate::drain`], but does not wait for answered writes to settle, which is no sign of a failed device.
     pub(crate) async fn answered(&self) {
         self.close();
         self.until(|state| state.writes == state.settling).await;
@@ -158,10 +158,10 @@ impl Gate {
         };
         // The next write to the same place may follow at once, so no copy of this one may land after the report.
         if has_failed || self.may_have_repeated(began) {
-            let succeeded = usize::from(result.is_ok());
-            self.count(|state| state.settling += succeeded);
+            let answered = usize::from(!has_failed);
+            self.count(|state| state.settling += answered);
             self.runtime.sleep_blocking(settle);
-            self.count(|state| state.settling -= succeeded);
+            self.count(|state| state.settling -= answered);
         }
         self.count(|state| state.writes -= 1);
         result

@@ -140,7 +140,8 @@ async fn over_its_networks(
         "{there} bytes went over the network for migrations, {elsewhere} over the other"
     );
 
-    // Migrate back through an MTU black hole.
+    // Migrate back through an MTU black hole, without another link to use.
+    cluster.does("cluster set cluster_fallbacks=false").await?;
     members["n2"].send_packets_singly("eth1")?;
     members["n1"].lose_larger("eth1", 1_400)?;
     let end = cluster.migrate("vm-a", "n1").await?;

@@ -194,6 +194,9 @@ fn a_migration_gets_ten_minutes_even_after_a_long_shared_outage() {
 #[test]
 fn capacity_behind_a_failed_uplink_is_no_reserve() {
     let mut world = world();
+    world.done(Command::Voters {
+        voters: [N1, N2, N3].into(),
+    });
     run(&mut world, "web", 600, |_| {});
     world.running("other", 600, N2);
     let problem = |uplinks| admission::assess(&world.state, &reports(&world, uplinks)).one_loss;
