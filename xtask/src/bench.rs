@@ -90,12 +90,9 @@ pub fn chaos(dev: bool, args: &[String]) -> anyhow::Result<()> {
     with_cluster(profile, "chaos", args)
 }
 
-/// Runs the availability suite, on the programs in `BATON_PROGRAMS` if that is set.
+/// Runs the availability suite.
 pub fn availability(args: &[String]) -> anyhow::Result<()> {
-    let built = build::installed_and(Profile::Dev, "availability")?;
-    let mut suite = Command::new(built.join("availability"));
-    let programs = build::tested_programs()?;
-    build::run(suite.args(args).env("BATON_PROGRAMS", programs))
+    with_cluster(Profile::Dev, "availability", args)
 }
 
 /// Runs the lifecycle test.
@@ -148,9 +145,14 @@ fn with_cluster(profile: Profile, program: &str, args: &[String]) -> anyhow::Res
 
 /// Runs one of `programs`, which starts the others.
 fn run_beside(programs: &Path, program: &str, args: &[String]) -> anyhow::Result<()> {
+    let tested = if programs == Profile::Dev.folder() {
+        build::tested_programs()?
+    } else {
+        programs.into()
+    };
     build::run(
         Command::new(programs.join(program))
             .args(args)
-            .env("BATON_PROGRAMS", programs),
+            .env("BATON_PROGRAMS", tested),
     )
 }
