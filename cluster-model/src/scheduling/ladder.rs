@@ -185,11 +185,11 @@ pub fn moves_failed_start(state: &ClusterState, vm: VmId) -> bool {
         && state.vms.get(&vm).is_some_and(may_move)
 }
 
-/// Whether a VM keeps its host after a start for whose failure the host is to blame. One that the ladder cannot move is
-/// released once, so that placement can try another host.
-pub fn retries_failed_start(state: &ClusterState, vm: VmId) -> bool {
-    let has_no_other_host = |vm: &Vm| vm.failed_on.iter().eq(&vm.ownership.owner);
-    moves_failed_start(state, vm) || state.vms.get(&vm).is_some_and(has_no_other_host)
+/// Whether placement has returned a VM to the only host on which its start has failed. Releasing it again would only get
+/// it held.
+pub fn has_no_other_host(state: &ClusterState, vm: VmId) -> bool {
+    let has_returned = |vm: &Vm| vm.failed_on.iter().eq(&vm.ownership.owner);
+    state.vms.get(&vm).is_some_and(has_returned)
 }
 
 /// Lists what a node lacks while another one has it, apart from uplinks.

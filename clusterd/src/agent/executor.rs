@@ -93,7 +93,8 @@ pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ende
                 let mut failure = executor.explain_disk_with_data(flow.act(), error.failure());
                 if let Some(Act::Start { vm, .. }) = flow.act()
                     && error.is_hosts_fault()
-                    && ladder::retries_failed_start(&executor.state, *vm)
+                    && (ladder::moves_failed_start(&executor.state, *vm)
+                        || ladder::has_no_other_host(&executor.state, *vm))
                 {
                     // Retry here meanwhile, as during a storage outage.
                     failure.kind = FailureKind::Storage;

@@ -7,7 +7,7 @@ use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{FenceClass, OwnershipCause};
 use crate::scheduling::fleet::{NodeLoad, Observed};
-use crate::scheduling::ladder::{REDIRECTED_PATIENCE_MS, retries_failed_start};
+use crate::scheduling::ladder::{REDIRECTED_PATIENCE_MS, has_no_other_host, moves_failed_start};
 use crate::testing::World;
 
 const S: NodeId = NodeId(1);
@@ -214,7 +214,7 @@ fn the_only_host_of_a_vm_without_failover_keeps_trying() {
     let vm = world.create("a", 64);
     world.state.vms.get_mut(&vm).unwrap().spec.failover = false;
     let expects = world.start(vm, S);
-    assert!(!retries_failed_start(&world.state, vm));
+    assert!(!has_no_other_host(&world.state, vm));
     world.done(Command::Release {
         vm,
         node: S,
@@ -222,7 +222,7 @@ fn the_only_host_of_a_vm_without_failover_keeps_trying() {
         reason: ReleaseReason::StartFailed("timeout".into()),
     });
     world.start(vm, S);
-    assert!(retries_failed_start(&world.state, vm));
+    assert!(has_no_other_host(&world.state, vm));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn failed_starts_count_against_a_vm_after_two_hosts() {
     let vm = world.create("a", 64);
     for (node, expected) in [(S, true), (NodeId(2), true), (NodeId(3), false)] {
         let expects = world.start(vm, node);
-        assert_eq!(retries_failed_start(&world.state, vm), expected);
+        assert_eq!(moves_failed_start(&world.state, vm), expected);
         world.done(Command::Release {
             vm,
             node,
