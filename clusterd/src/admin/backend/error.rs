@@ -15,7 +15,7 @@ pub enum BackendError {
     )]
     InCluster(String),
     #[error(
-        "no quorum answered in time ({0}); the change may or may not have been applied, so check before you repeat it, unless you reuse its --request-id"
+        "no quorum answered in time ({0}); the change may or may not have been applied, so retry with the same --request-id"
     )]
     NoQuorum(String),
     #[error(
