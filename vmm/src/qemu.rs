@@ -357,14 +357,13 @@ impl Hypervisor for QemuDriver {
     }
 
     async fn settled(&self) {
-        let mut sending = self.guest.sending.subscribe();
-        if !*sending.borrow() {
+        if !*self.guest.sending.borrow() {
             return;
         }
         if let Err(error) = self.guest.process.thaw() {
             tracing::warn!(%error, "cannot resume the QEMU process");
         }
-        let over = sending.wait_for(|sending| !sending);
+        let over = self.guest.wait_until_resumable();
         if tokio::time::timeout(SETTLED_MAX, over).await.is_err() {
             tracing::warn!("QEMU is still sending the VM after the migration ended");
         }

@@ -100,6 +100,8 @@ pub(super) struct MigrationProgress {
     pub pass: u64,
     /// Whether QEMU has resumed the guest since the migration began.
     pub has_resumed: bool,
+    /// Whether it did so without a permit, as it does when its switchover is cancelled, and has been paused again.
+    has_resumed_itself: bool,
 }
 
 impl MigrationProgress {
@@ -320,14 +322,15 @@ impl QemuGuest {
         let watched = std::thread::Builder::new().spawn(move || {
             if stop
                 .and_then(|pending| pending.answer(GATE_TIMEOUT))
-                .is_ok()
+                .is_err()
             {
-                return;
+                let permitted = self.permitted();
+                if permitted.is_none() {
+                    let _ = self.suspend_process(GATE_TIMEOUT, Duration::ZERO);
+                }
             }
-            let permitted = self.permitted();
-            if permitted.is_none() {
-                let _ = self.suspend_process(GATE_TIMEOUT, Duration::ZERO);
-            }
+            self.migration
+                .send_modify(|it| it.has_resumed_itself = true);
         });
         if let Err(error) = watched {
             tracing::warn!(%error, "cannot verify that QEMU has paused the guest");
@@ -382,6 +385,16 @@ impl QemuGuest {
         }
         self.note_stop(clock::monotonic_ns());
         Ok(self.stopped_ns.load(Ordering::SeqCst))
+    }
+
+    /// Waits until an outgoing migration no longer keeps the guest from resuming.
+    pub(super) async fn wait_until_resumable(&self) {
+        let (mut sending, mut progress) = (self.sending.subscribe(), self.migration.subscribe());
+        tokio::select! {
+            _ = sending.wait_for(|sending| !sending) => {}
+            // QEMU is then suspended, or its `stop` waits for the blocked disks. Only a permit lets its migration end.
+            _ = progress.wait_for(|it| it.has_resumed_itself) => {}
+        }
     }
 
     /// Sets the capabilities that both sides of a migration need, and `more`. QEMU keeps those of earlier migrations.

@@ -80,6 +80,17 @@ fn resume_without_a_permit_suspends_qemu() {
     assert_eq!(guest.reporter.outcome.borrow().event(), None);
 }
 
+#[tokio::test]
+async fn guest_is_resumable_once_qemu_has_left_its_cancelled_switchover() {
+    let (guest, mut peer) = disobedient(false);
+    guest.sending.send_replace(true);
+    assert!(futures::FutureExt::now_or_never(guest.wait_until_resumable()).is_none());
+    writeln!(peer, "{}", json!({ "event": "RESUME" })).unwrap();
+    tokio::time::timeout(LONG, guest.wait_until_resumable())
+        .await
+        .unwrap();
+}
+
 #[test]
 fn pause_begins_at_the_stop_timestamp() {
     let (guest, mut peer) = disobedient(true);
