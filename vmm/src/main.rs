@@ -144,8 +144,9 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(begun));
-    // Do not wait for tasks that are blocked on a server or a client.
-    runtime.shutdown_background();
+    // Do not wait for tasks that are blocked on a server or a client. Even a shutdown in the background would make a
+    // blocking thread panic if it awaits a timer.
+    std::mem::forget(runtime);
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
