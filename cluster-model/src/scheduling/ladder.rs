@@ -32,10 +32,14 @@ pub const REDIRECTED_MS: u64 = 120_000;
 const UPLINK_GRACE_MS: u64 = 10_000;
 /// The time for which a migration, with the wait for its turn, postpones a restart.
 const MIGRATION_MS_MAX: u64 = 600_000;
+/// A cutover that times out suggests a busy host, which is no reason for a restart until it has happened this often.
+const TIMEOUTS_MAX: usize = 3;
+/// The pause after such a timeout, in which the source re-keys and resumes its guest.
+const AFTER_TIMEOUT_MS: u64 = 5_000;
 /// The pause before a VM that has left one node may leave the next. It doubles with each recent move, to about an hour.
 const REST_MS: u64 = 60_000;
 const REST_DOUBLINGS_MAX: u32 = 6;
-/// Older moves do not lengthen the pause.
+/// Older moves do not lengthen the pause, and older timeouts do not count.
 const RECENT_MS: u64 = 6 * 3_600_000;
 /// The limit on VMs that leave per check.
 const AT_ONCE: usize = 64;
@@ -88,7 +92,11 @@ impl Ladder {
         }
         let mut fleet = Fleet::new(state, observed, Count::Open);
         // The fault itself may have ended a migration, so the ladder makes an attempt of its own.
-        let mobility = Mobility::counting(state, observed, |it| it.cause == cause(state));
+        let mobility = Mobility::counting(state, observed, |it| {
+            let is_excused =
+                it.has_timed_out() && timeouts(state, observed, it.vm, RECENT_MS) < TIMEOUTS_MAX;
+            it.cause == cause(state) && !is_excused
+        });
         let commands = due.into_iter().filter_map(|(vm, step, need)| {
             let obstacle = match step {
                 Step::Restart => Obstacle::Lasts,
@@ -279,7 +287,11 @@ fn migrate<'s>(
     if is_failing_over || unit.iter().any(|item| rests(fleet, item)) {
         return Err(Obstacle::Rests);
     }
-    let is_busy = |vm: &Vm| fleet.is_moving(vm.id) || moves::temporary_obstacle(vm).is_some();
+    let is_busy = |vm: &Vm| {
+        fleet.is_moving(vm.id)
+            || moves::temporary_obstacle(vm).is_some()
+            || timeouts(state, fleet.observed, vm.id, AFTER_TIMEOUT_MS) > 0
+    };
     let is_draining = (state.drains.get(&node)).is_some_and(|it| it.ended_at_ms == 0);
     if is_draining || unit.iter().filter_map(|item| item.vm).any(is_busy) {
         return Err(Obstacle::Waits);
@@ -300,6 +312,13 @@ _ => "its I/O has been redirected for a long time, so it migrates to a node with
 };
     let queue = |to| moves::queue(fleet, &unit, to, &cause(state), &rule);
     hosts.into_iter().find_map(queue).ok_or(Obstacle::Lasts)
+}
+
+/// Counts the recent cutovers of a VM that have timed out.
+fn timeouts(state: &ClusterState, observed: &Observed, vm: VmId, within_ms: u64) -> usize {
+    let own = state.migrations.values().filter(|it| it.vm == vm);
+    own.filter(|it| it.has_timed_out() && observed.elapsed_ms(it.ended_at_ms) < within_ms)
+        .count()
 }
 
 /// Whether a VM has moved too recently. This keeps it from following uplinks that fail in turn.

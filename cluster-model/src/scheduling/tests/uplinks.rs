@@ -178,6 +178,25 @@ fn a_vm_restarts_when_its_migration_fails() {
 }
 
 #[test]
+fn a_vm_restarts_only_after_its_third_cutover_timeout() {
+    let mut world = world();
+    let vm = run(&mut world, "web", 100, |_| {});
+    for _ in 0..3 {
+        assert_eq!(moves_with(&mut world, [LATE, UP, DOWN]), [(vm, N2)]);
+        world.now_ms += 360_000;
+        world.done(Command::AbortMigration {
+            migration: world.state.open_migration(vm).unwrap().id,
+            reason: crate::replicated::state::Migration::CUTOVER_TIMED_OUT.into(),
+        });
+        assert_eq!(moves_with(&mut world, [LATE, UP, DOWN]), []);
+        assert!(!world.vm(vm).leaves);
+        world.now_ms += 6_000;
+    }
+    moves_with(&mut world, [LATE, UP, DOWN]);
+    assert!(world.vm(vm).leaves);
+}
+
+#[test]
 fn a_migration_gets_ten_minutes_even_after_a_long_shared_outage() {
     let (mut world, mut ladder) = (world(), Ladder::default());
     let vm = run(&mut world, "web", 100, |_| {});

@@ -63,7 +63,7 @@ impl Owned<'_> {
             .then(|| Act::ProposeAbort {
                 vm: self.vm.id,
                 migration: part.id,
-                reason: "the cutover timed out while the guest was paused".to_owned(),
+                reason: Migration::CUTOVER_TIMED_OUT.to_owned(),
             })
     }
 
