@@ -26,6 +26,10 @@ pub async fn inject(site: &mut Site, actions: &[Action]) -> anyhow::Result<()> {
             let processes = site.hosts[FAULTY].processes(program);
             ensure!(!processes.is_empty(), "{FAULTY} runs no {program}");
         }
+        site.has_lost_uplink |= matches!(
+            action,
+            Action::Cable(Link::Uplink, _) | Action::DeleteBridge | Action::RecreateBridge
+        );
         set(site, *action, true).await?;
     }
     Ok(())

@@ -12,6 +12,8 @@ use crate::beacon::{self, Received};
 const WRITE_GAP_MAX: Duration = Duration::from_secs(2);
 /// A guest works once it has flushed this many writes without an outage.
 const STEADY_WRITES: u32 = 8;
+/// Linux closes a killed monitor's sockets before it kills the monitor's QEMU, so requests fail in a guest's last moment.
+const LAST_MOMENT: Duration = Duration::from_secs(1);
 
 /// The histories of the guests, by the last byte of their MAC addresses.
 pub struct Frames(Arc<Mutex<BTreeMap<u32, History>>>);
@@ -29,6 +31,8 @@ pub struct Observation {
     pub silence: Duration,
     pub overlap: Option<String>,
     pub disk_error: Option<String>,
+    /// Whether a request has failed, even in a boot's last moment.
+    pub has_failed_request: bool,
 }
 
 impl Frames {
@@ -39,7 +43,7 @@ impl Frames {
             let history = guests.entry(guest).or_insert_with(|| History::new(now));
             history.add(now, boot, number, flushed);
             if errors > 0 {
-                history.disk_error = Some(format!("{errors} disk requests failed"));
+                history.add_errors(now, boot, errors);
             }
         });
         histories.map(Frames)
@@ -74,6 +78,8 @@ struct History {
     steady_writes: u32,
     outage: Duration,
     silence: Duration,
+    /// The time of each boot's first failed request.
+    first_errors: BTreeMap<u32, Instant>,
     disk_error: Option<String>,
 }
 
@@ -88,6 +94,7 @@ impl History {
             steady_writes: 0,
             outage: Duration::ZERO,
             silence: Duration::ZERO,
+            first_errors: BTreeMap::new(),
             disk_error: None,
         }
     }
@@ -119,6 +126,13 @@ impl History {
         }
     }
 
+    /// Every later frame of the boot repeats the count.
+    fn add_errors(&mut self, now: Instant, boot: u32, errors: u32) {
+        if now - *self.first_errors.entry(boot).or_insert(now) > LAST_MOMENT {
+            self.disk_error = Some(format!("{errors} disk requests failed"));
+        }
+    }
+
     fn observe(&self, now: Instant) -> Observation {
         let blocked = Some(now - self.last_write).filter(|gap| *gap > WRITE_GAP_MAX);
         let boots = self.received.boots.len();
@@ -130,6 +144,7 @@ impl History {
             silence: self.silence.max(now - self.last_frame),
             overlap: self.received.overlap.clone(),
             disk_error: self.disk_error.clone(),
+            has_failed_request: !self.first_errors.is_empty(),
         }
     }
 }
@@ -160,6 +175,17 @@ mod tests {
         let resumed = observe([(7, 1); 10].into_iter().chain((2..20).map(|it| (7, it))));
         assert!(resumed.works);
         assert_eq!(resumed.outage.as_secs(), 10);
+    }
+
+    #[test]
+    fn a_failed_request_counts_if_the_guest_outlives_it() {
+        let now = Instant::now();
+        let mut history = History::new(now);
+        history.add_errors(now, 7, 1);
+        history.add_errors(now + 2 * LAST_MOMENT, 8, 1);
+        assert!(history.disk_error.is_none());
+        history.add_errors(now + 4 * LAST_MOMENT, 8, 1);
+        assert!(history.disk_error.is_some());
     }
 
     #[test]

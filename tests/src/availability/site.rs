@@ -47,6 +47,8 @@ pub struct Site {
     pub guests: u8,
     /// The number of rows that have raised an alert.
     pub alerted_rows: u32,
+    /// Placement avoids a repaired uplink for a while, even with `vm start --on`.
+    pub has_lost_uplink: bool,
     volume: Volume,
 }
 
@@ -84,6 +86,7 @@ impl Site {
             images: BTreeSet::new(),
             guests: 0,
             alerted_rows: 0,
+            has_lost_uplink: false,
             volume,
         };
         let subnet = |network: Network| format!("{}/24", network.address([0u8; 4].into()));
@@ -102,7 +105,9 @@ impl Site {
 
     /// Whether this cluster can run another row.
     pub fn suits(&self, row: Row) -> bool {
-        let is_fresh = self.alerted_rows < ALERTED_ROWS_MAX && self.guests < GUESTS_MAX;
+        let is_fresh = !self.has_lost_uplink
+            && self.alerted_rows < ALERTED_ROWS_MAX
+            && self.guests < GUESTS_MAX;
         is_fresh && row.volume == self.volume && row.guest != Guest::Crowd
     }
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use host_util::testing::{PATIENCE, wait_until};
 
 use super::outcome::{Outcome, Problem, Time};
 use super::rows::Row;
-use super::site::Site;
-use super::table::{Fault, Guest, Impact, Recovery, Report};
+use super::site::{FAULTY, Site};
+use super::table::{Action, Fault, Guest, Impact, Recovery, Report};
 use super::{faults, guest};
 use crate::chaos::logs::Logs;
 
@@ -97,6 +97,10 @@ impl Trial<'_> {
         for subject in &self.subjects {
             guest::begin_work(self.site, subject.kind, subject.number).await?;
         }
+        for number in &numbers {
+            let vm = self.site.cluster.vm(&format!("g{number}")).await?;
+            ensure!(vm.node == FAULTY, "{} is not on the faulty host", vm.name);
+        }
 
         faults::inject(self.site, self.fault.actions).await?;
         guest::continue_work(self.site)?;
@@ -134,9 +138,19 @@ impl Trial<'_> {
                 (Guest::Migrating, Impact::DiskWaits) => Impact::Unreachable,
                 (_, impact) => impact,
             };
-            subject
-                .outcome
-                .check_impact(&self.site.frames.of(subject.number), impact);
+            let seen = self.site.frames.of(subject.number);
+            subject.outcome.check_impact(&seen, impact);
+            if seen.has_failed_request
+                && !matches!(
+                    self.fault.actions,
+                    [Action::Kill("vmm") | Action::Suspend("vmm") | Action::LimitMemory]
+                )
+            {
+                subject.outcome.add(
+                    Problem::DiskError,
+                    "a request failed although no monitor was killed".into(),
+                );
+            }
         }
     }
 
@@ -236,6 +250,9 @@ impl Trial<'_> {
     }
 
     async fn read_reports(&mut self) -> anyhow::Result<()> {
+        if self.has_alerted && self.awaited.is_none() {
+            return Ok(());
+        }
         let alerts = self.site.status().await?.alerts;
         self.has_alerted |= !alerts.is_empty();
         let Some((wanted, words)) = self.awaited else {
