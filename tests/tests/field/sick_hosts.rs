@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clusterctl::local::{processes_of, program};
-use host_util::testing::wait_until;
+use host_util::testing::{PATIENCE, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_servers::array::Array;
@@ -117,6 +117,27 @@ async fn start_that_is_short_of_cpu_does_not_fail() -> anyhow::Result<()> {
     let events = cluster.events().await?;
     let has = |kind: &str| events.iter().any(|event| event.kind == kind);
     ensure!(has("vm.running") && !has("vm.start-failed"), "{events:#?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_timeouts_on_the_only_host_do_not_get_a_vm_held() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    // The first two monitors hang.
+    let script = format!(
+        "#!/bin/bash\n[[ $1 = --config ]] && (mkdir \"$0.1\" || mkdir \"$0.2\") && exec sleep infinity\nexec '{}' \"$@\"\n",
+        program("vmm")?.display()
+    );
+    std::fs::write(folder.path().join("vmm"), script)?;
+    std::fs::set_permissions(folder.path().join("vmm"), PermissionsExt::from_mode(0o755))?;
+    let cluster = with_programs(folder.path()).await?;
+    cluster.does("cluster set crashes_max=2").await?;
+    cluster
+        .does("vm create db --firmware bios --memory 32 --no-nic --disk vol-a:1MiB --failover false --no-start")
+        .await?;
+    cluster.does("vm start db --no-wait").await?;
+    cluster.wait_running("db").await?;
+    ensure!(folder.path().join("vmm.2").exists());
     Ok(())
 }
 
@@ -371,18 +392,25 @@ async fn silent_monitor_does_not_delay_the_lease_of_a_new_daemon() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_daemon_does_not_kill_a_busy_monitor() -> anyhow::Result<()> {
+async fn new_daemon_kills_a_silent_monitor_only_once_it_is_idle() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::nodes(1)).await?;
     cluster.stop_daemon("n1").await?;
     let folder = cluster.local.nodes[0].folder.join("vms/1-1");
     std::fs::create_dir_all(&folder)?;
     // The daemon recognizes a monitor by its command line. This one stays runnable for longer than an idle one may take.
-    let mut busy = tokio::process::Command::new("nice")
-        .args(["bash", "-c", "while ((SECONDS < 20)); do :; done"])
+    let script = "while ((SECONDS < 20)); do :; done; echo idle; kill -STOP $$";
+    let busy = tokio::process::Command::new("nice")
+        .args(["bash", "-c", script])
         .arg(folder.join("config"))
+        .stdout(std::process::Stdio::piped())
+        .kill_on_drop(true)
         .spawn()?;
     cluster.local.start_node(0)?;
-    ensure!(busy.wait().await?.success());
+    let output = tokio::time::timeout(PATIENCE, busy.wait_with_output()).await??;
+    ensure!(
+        output.stdout == b"idle\n" && output.status.code().is_none(),
+        "{output:?}"
+    );
     Ok(())
 }
 
