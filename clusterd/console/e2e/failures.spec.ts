@@ -22,6 +22,22 @@ test("the list shows a VM's failover after its node is killed", async ({ admin: 
   await expect(stateOf(page)).toHaveText("Up");
 });
 
+test("a VM whose storage stalls is shown as impaired, with the cause", async ({ admin: page, cluster }) => {
+  await cluster.runVm("stalled", "n2");
+  await page.goto("/#/vms");
+  const row = rowOf(page, "Virtual machines", "stalled");
+  await cluster.stallStorage(true);
+  try {
+    await expect(row).toContainText("Impaired");
+    await row.getByRole("link", { name: "stalled" }).click();
+    await expect(stateOf(page)).toHaveText("Impaired");
+    await expect(page.getByRole("alert").filter({ hasText: "Impaired" })).toContainText("vol-a");
+  } finally {
+    await cluster.stallStorage(false);
+  }
+  await expect(stateOf(page)).toHaveText("Running");
+});
+
 test("a node's links and its isolation are shown", async ({ admin: page, cluster }) => {
   await page.goto("/#/nodes");
   await expect(rowOf(page, "Nodes", "n3")).toContainText(/(\d) of \1 up/);

@@ -120,6 +120,11 @@ export class Cluster {
     await this.ctl("dev", "kill", node, "--clusterd", "--folder", this.folder);
   }
 
+  /** Suspends or resumes the server of vol-a. */
+  async stallStorage(isStalled: boolean): Promise<void> {
+    await run("pkill", [isStalled ? "-STOP" : "-CONT", "--full", `serve-nfs .*--root ${this.folder}/`]);
+  }
+
   async restart(node: string): Promise<void> {
     await this.ctl("dev", "start", node, "--folder", this.folder);
   }

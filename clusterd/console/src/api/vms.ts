@@ -32,6 +32,7 @@ const FIELDS = [
   "cpu_load",
   "desired",
   "held",
+  "impaired",
   "addresses",
 ] as const;
 const PATHS = [...FIELDS, "spec.tags"];

@@ -35,7 +35,7 @@ const VM_STATE_HINTS: Record<string, string | undefined> = {
   refused: "Paused because the storage rejects its writes. Another node may own it now.",
 };
 
-export function VmStateBadge({ state, impaired }: { state: string; impaired?: string | null | undefined }) {
+export function VmStateBadge({ state, impaired }: { state: string; impaired: string | null }) {
   return (
     <span title={impaired ?? VM_STATE_HINTS[state]}>
       <StateBadge state={impaired && state === "running" ? "impaired" : state} />
