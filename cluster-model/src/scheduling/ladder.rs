@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::feature_levels::{FAILED_HOSTS, SCHEDULER};
 use crate::ids::{NodeId, VmId, VolumeId};
+use crate::ownership::CUTOVER_TIMED_OUT;
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::replicated::state::{ClusterState, Desired, MigrationCause, MigrationState, Vm};
 use crate::scheduling::drain::ahead_max;
@@ -93,8 +94,8 @@ impl Ladder {
         let mut fleet = Fleet::new(state, observed, Count::Open);
         // The fault itself may have ended a migration, so the ladder makes an attempt of its own.
         let mobility = Mobility::counting(state, observed, |it| {
-            let is_excused =
-                it.has_timed_out() && timeouts(state, observed, it.vm, RECENT_MS) < TIMEOUTS_MAX;
+            let is_excused = has_timed_out(&it.state)
+                && timeouts(state, observed, it.vm, RECENT_MS) < TIMEOUTS_MAX;
             it.cause == cause(state) && !is_excused
         });
         let commands = due.into_iter().filter_map(|(vm, step, need)| {
@@ -314,10 +315,14 @@ _ => "its I/O has been redirected for a long time, so it migrates to a node with
     hosts.into_iter().find_map(queue).ok_or(Obstacle::Lasts)
 }
 
+fn has_timed_out(migration: &MigrationState) -> bool {
+    matches!(migration, MigrationState::Aborted { reason, .. } if reason == CUTOVER_TIMED_OUT)
+}
+
 /// Counts the recent cutovers of a VM that have timed out.
 fn timeouts(state: &ClusterState, observed: &Observed, vm: VmId, within_ms: u64) -> usize {
     let own = state.migrations.values().filter(|it| it.vm == vm);
-    own.filter(|it| it.has_timed_out() && observed.elapsed_ms(it.ended_at_ms) < within_ms)
+    own.filter(|it| has_timed_out(&it.state) && observed.elapsed_ms(it.ended_at_ms) < within_ms)
         .count()
 }
 

@@ -278,13 +278,6 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// An abort's reason. Older nodes send the same text.
-    pub(crate) const CUTOVER_TIMED_OUT: &str = "the cutover timed out while the guest was paused";
-
-    pub(crate) fn has_timed_out(&self) -> bool {
-        matches!(&self.state, MigrationState::Aborted { reason, .. } if reason == Self::CUTOVER_TIMED_OUT)
-    }
-
     /// Whether it sends a VM to another cluster.
     pub fn is_export(&self) -> bool {
         self.to == NodeId::REMOTE

@@ -186,7 +186,7 @@ fn a_vm_restarts_only_after_its_third_cutover_timeout() {
         world.now_ms += 360_000;
         world.done(Command::AbortMigration {
             migration: world.state.open_migration(vm).unwrap().id,
-            reason: crate::replicated::state::Migration::CUTOVER_TIMED_OUT.into(),
+            reason: crate::ownership::CUTOVER_TIMED_OUT.into(),
         });
         assert_eq!(moves_with(&mut world, [LATE, UP, DOWN]), []);
         assert!(!world.vm(vm).leaves);

@@ -5,6 +5,7 @@
 
 use super::Owned;
 use crate::node::agent::{Act, MonitorMigration, MonitorPhase, MonitorView, Side};
+use crate::ownership::CUTOVER_TIMED_OUT;
 use crate::replicated::state::{Migration, OwnershipCause};
 
 impl Owned<'_> {
@@ -63,7 +64,7 @@ impl Owned<'_> {
             .then(|| Act::ProposeAbort {
                 vm: self.vm.id,
                 migration: part.id,
-                reason: Migration::CUTOVER_TIMED_OUT.to_owned(),
+                reason: CUTOVER_TIMED_OUT.to_owned(),
             })
     }
 
