@@ -80,6 +80,8 @@ fn rows() -> Vec<Row> {
         command("image download", image::create::download,
             "Have the cluster download a raw, qcow2 or ISO image from a URL. Administrators only\n\n\
             For other formats and compressed files, use `image import`, which downloads and converts on this host."),
+        command("image move", image::create::move_to,
+            "Move an image to another volume. The VMs that read it must be stopped"),
 
         group("backup", backup::run, "Manage and schedule backups; see also `vm backup`, `vm restore`"),
         command("backup delete", backup::delete::run,

@@ -3,6 +3,9 @@
 pub mod lun;
 pub mod owner;
 pub mod paths;
+pub mod records;
+mod snapshot_history;
+pub mod space;
 pub mod trash;
 
 // `apply` depends on these modules, so a change needs a format level.

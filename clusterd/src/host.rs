@@ -12,6 +12,7 @@
 //!  broker, volumes     the storage broker, and which volumes this host can reach
 //!  volume_files        private files on volumes, through the storage broker
 //!  definitions         reads the VM definitions on volumes, and the owners that they record
+//!  file_records        reads and writes the records that describe images and incomplete files
 //!  reserved_ports      connects monitors to NFS servers from ports below 1024
 //!  connection_limits   whether the cluster fits an NFS server's default limits
 //!  accounts            decrypts the credentials of SMB and RBD volumes, and fetches their keys
@@ -31,6 +32,7 @@ use std::sync::Arc;
 
 use cluster_model::VolumeId;
 use cluster_model::scheduling::observed::Processes;
+use cluster_model::storage::space;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -43,6 +45,7 @@ pub mod cgroups;
 pub mod confine;
 pub mod connection_limits;
 pub(crate) mod definitions;
+pub(crate) mod file_records;
 pub mod images;
 pub mod leftovers;
 pub mod logs;
@@ -106,6 +109,22 @@ impl Host {
         let mut processes = self.monitors.condition();
         processes.is_broker_down = self.broker.is_down();
         processes
+    }
+}
+
+impl Host {
+    /// Checks, by the latest probe, that a copy may keep writing to a volume.
+    pub(crate) fn check_space(
+        &self,
+        state: &cluster_model::ClusterState,
+        volume: VolumeId,
+    ) -> Result<(), space::Shortage> {
+        let probe = self
+            .volume_probes
+            .borrow()
+            .get(&volume)
+            .map(|it| (it.size_bytes, it.free_bytes));
+        probe.map_or(Ok(()), |probe| space::check(state, volume, probe, 0, false))
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod keys;
 pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
 pub(crate) mod source;
+mod space;
 pub(crate) mod stream;
 mod target;
 
@@ -92,7 +93,11 @@ async fn work(attempt: Attempt, describe: Describe) {
         let _ = attempt.report(Report::CleanedUp).await;
         return;
     }
-    let report = match attempt.with_progress(perform(&attempt, describe)).await {
+    let result = tokio::select! {
+        result = attempt.with_progress(perform(&attempt, describe)) => result,
+        fault = space::shortage(&attempt) => Err(fault),
+    };
+    let report = match result {
         Ok(report) => report,
         Err(Fault::Permanent(failure)) => Report::Fail(failure),
         Err(Fault::Transient(error)) => {
@@ -211,6 +216,7 @@ async fn checksum_image(
         through: me,
         at_ms: 0,
         content: None,
+        fault: None,
     };
     let state = member.state();
     let progress = |bytes| attempt.set_progress(bytes);

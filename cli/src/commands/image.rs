@@ -11,6 +11,7 @@ use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView}
 
 pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
 use self::import::{Source, list, parse_kind};
+use super::volume::trash;
 use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
@@ -115,18 +116,26 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Delete { name } => {
-            if !output::confirm(c.yes, &format!("Permanently delete image {name}?"))? {
+            if !output::confirm(c.yes, &format!("Delete image {name}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let request = ImageDeleteRequest {
                 change: c.change(),
                 name: name.clone(),
             };
-            let done = c.connect().await?.api.image_delete(request).await?;
-            match c.output {
-                Format::Json => output::json(&done.into_inner())?,
-                Format::Table => output::text(format!("✔ image {name} is being deleted"))?,
-            }
+            let mut connection = c.connect().await?;
+            let done = connection.api.image_delete(request).await?.into_inner();
+            let words = match trash::time_left(&mut connection, |file| {
+                file.deletion == done.log_index
+            })
+            .await
+            {
+                Some(time) => format!(
+                    "✔ image {name} stays in the trash for up to {time}; see: clusterctl volume trash list"
+                ),
+                None => format!("✔ image {name} is being deleted"),
+            };
+            c.print(&done, words)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -155,6 +164,8 @@ fn size(bytes: u64) -> String {
 fn row(image: &ImageView) -> Vec<String> {
     let (since, content) = if image.sha256.is_empty() {
         ("importing".into(), String::new())
+    } else if !image.fault.is_empty() {
+        (image.fault.clone(), image.sha256.chars().take(12).collect())
     } else {
         (
             output::utc(image.at_ms),

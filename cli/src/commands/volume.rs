@@ -142,6 +142,7 @@ pub(super) async fn files(
             name,
             page,
             definitions: false,
+            ..Default::default()
         };
         let reply = connection.api.volume_files(request).await?.into_inner();
         Ok((reply.files, reply.next_page))
@@ -339,9 +340,7 @@ pub(crate) async fn run_with(
         Command::Adopt { volume, file } => {
             keep_or_delete(c, &mut connection, &volume, &file, true).await?;
             if c.output == Format::Table {
-                output::text(format!(
-                    "✔ {file} is retained on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{file}"
-                ))?;
+                output::text(trash::retained_text(&mut connection, &volume, &file).await)?;
             }
         }
         Command::DeleteFile { volume, file } => {

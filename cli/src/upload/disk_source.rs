@@ -29,6 +29,42 @@ fn chunk(offset: u64, length: u64, data: Bytes) -> DiskChunk {
 }
 
 impl DiskSource {
+    /// Counts the data of each disk for the server's space check. That reads them, so the result is empty if there is
+    /// clearly room.
+    pub(crate) async fn data_bytes(
+        disks: &[DiskSource],
+        connection: &mut crate::client::Connection,
+        volume: &str,
+    ) -> Result<Vec<u64>, CliError> {
+        let volumes = connection
+            .api
+            .volume_list(proto::admin::VolumeListRequest::default())
+            .await?
+            .into_inner()
+            .volumes;
+        let total_bytes: u64 = disks.iter().map(DiskSource::size_bytes).sum();
+        if volumes
+            .iter()
+            .any(|it| it.name == volume && total_bytes + it.size_bytes / 10 < it.free_bytes)
+        {
+            return Ok(Vec::new());
+        }
+        let mut counts = Vec::new();
+        for disk in disks {
+            counts.push(match disk {
+                DiskSource::File(local) => {
+                    let local = local.clone();
+                    host_util::spawn_blocking(move || count_data(&local))
+                        .await
+                        .map_err(CliError::local)?
+                        .unwrap_or(0)
+                }
+                _ => 0,
+            });
+        }
+        Ok(counts)
+    }
+
     pub(crate) fn size_bytes(&self) -> u64 {
         match self {
             DiskSource::File(local) => local.disk_bytes(),
@@ -127,6 +163,16 @@ fn read(local: &LocalImage, offset: u64) -> std::io::Result<Vec<DiskChunk>> {
         at += length;
     }
     Ok(chunks)
+}
+
+fn count_data(local: &LocalImage) -> std::io::Result<u64> {
+    let (mut offset, mut bytes) = (0, 0);
+    while offset < local.image.size_bytes() {
+        for chunk in read(local, offset)? {
+            (offset, bytes) = (chunk.offset + chunk.length, bytes + chunk.data.len() as u64);
+        }
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -213,6 +213,7 @@ calls! {
 
     ImageCreate:          Operator, Cluster, Changes;
     ImageDownload:        Admin,    Cluster, Changes;
+    ImageMove:            Admin,    Cluster, Changes;
     SnapshotDescribe:     Operator, Machine, Changes;
     SnapshotScheduleSet:  Operator, Cluster, Changes;
     SnapshotScheduleList: Viewer,   Look,    Reads;

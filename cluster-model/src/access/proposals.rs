@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use crate::access::authorization::{CallerIdentity, Denied, authorise_tagged};
 use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
+use crate::replicated::command::VolumeChange;
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{
     Command, Envelope, SchedulingCommand, SignInCommand, TrashCommand,
@@ -249,6 +250,10 @@ impl ClusterState {
             }
             Command::FileGone { volume, .. }
             | Command::VolumeMeasured { volume, .. }
+            | Command::Volume {
+                volume,
+                change: VolumeChange::ImageChecked { .. },
+            }
             | Command::Trash(TrashCommand::Reclaim { volume, .. }) => self
                 .volumes
                 .get(volume)
@@ -333,6 +338,7 @@ impl ClusterState {
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
             | Command::RelocateVolume { .. }
+            | Command::Volume { .. }
             | Command::SetAccount { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
@@ -418,6 +424,7 @@ impl ClusterState {
             | Command::EndFailback { .. }
             | Command::AddVolume { .. }
             | Command::RelocateVolume { .. }
+            | Command::Volume { .. }
             | Command::SetAccount { .. }
             | Command::RemoveVolume { .. }
             | Command::CertifyVolume { .. }
@@ -530,6 +537,13 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Uncordon { .. } => Some(Call::NodeUncordon),
         Command::AddVolume { .. } => Some(Call::VolumeAdd),
         Command::RelocateVolume { .. } | Command::SetAccount { .. } => Some(Call::VolumeSet),
+        Command::Volume { change, .. } => match change {
+            VolumeChange::SetNodes { .. } => Some(Call::VolumeSet),
+            VolumeChange::ImageChecked { .. } => None,
+            VolumeChange::AdoptImage { .. }
+            | VolumeChange::ForgetMap { .. }
+            | VolumeChange::RecoverVm { .. } => Some(Call::VolumeFileLeave),
+        },
         Command::RemoveVolume { .. } => Some(Call::VolumeRemove),
         Command::CertifyVolume { .. } => Some(Call::VolumeCheck),
         Command::CreateVm { .. } => Some(Call::VmCreate),

@@ -20,6 +20,7 @@ impl Task {
             Task::DeleteBackup { .. } => Call::VmBackupDelete,
             Task::ImportImage { .. } => Call::ImageImport,
             Task::CreateImage { .. } if self.is_download() => Call::ImageDownload,
+            Task::CreateImage { .. } if self.moved_image().is_some() => Call::ImageMove,
             Task::CreateImage { .. } => Call::ImageCreate,
             Task::MoveDisks { .. } => Call::VmMoveDisks,
             Task::Fill { .. } => Call::VmUnlink,

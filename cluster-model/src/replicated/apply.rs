@@ -58,6 +58,7 @@ mod trash;
 mod trust;
 mod vms;
 mod volume_addresses;
+mod volume_changes;
 mod volumes;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@ pub(crate) mod remote;
 mod scheduling;
 mod sign_in;
 mod trash;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,7 @@ use self::remote::RemoteCommand;
 pub use self::scheduling::{HostStep, SchedulingCommand};
 pub use self::sign_in::{NewSession, SignInCommand};
 pub use self::trash::TrashCommand;
+pub use self::volumes::VolumeChange;
 use crate::ids::{
     Incarnation, LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId,
 };
@@ -322,6 +324,11 @@ pub enum Command {
     },
     /// Restores or deletes files in the trash.
     Trash(TrashCommand),
+    /// Changes a volume, or the records of its files.
+    Volume {
+        volume: VolumeId,
+        change: VolumeChange,
+    },
     /// A step of the host that uses a shared LUN under `key`.
     Lun {
         volume: VolumeId,

@@ -195,6 +195,10 @@ pub struct Settings {
     #[serde(skip_serializing_if = "is_default")]
     pub trash_retention_s: u32,
     #[serde(skip_serializing_if = "is_default")]
+    pub full_copies: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub skip_space_check: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub storage_leases: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub isolation_response: IsolationResponse,
@@ -270,6 +274,8 @@ impl Default for Settings {
             cpu_baseline_amd: CpuBaseline::default(),
             allow_emulation: false,
             trash_retention_s: 0,
+            full_copies: false,
+            skip_space_check: false,
             storage_leases: false,
             isolation_response: IsolationResponse::Keep,
             isolation_delay_s: 0,

@@ -12,6 +12,7 @@ mod cpu_catalog;
 mod device_options;
 mod disks;
 pub mod fencing;
+mod file_records;
 mod hardware;
 mod hotplug;
 mod identity;
@@ -64,10 +65,11 @@ pub use self::disks::{
     DEVICE_DISK, Disk, DiskSource, DiskSpec, FenceClass, Redirect, Volume, first_path, moved_file,
     own_file,
 };
+pub use self::file_records::{Contents, FileRecord, FileRecords, ListedFiles, SnapshotHistory};
 pub use self::hardware::{CpuExtras, HardwareFacts, HardwareRevision, UnknownRevision};
 pub use self::hotplug::{Device, Hotplug, HotplugStep};
 pub use self::identity::{InvalidUuid, VmUuid};
-pub use self::images::{Image, ImageChange, ImageKind};
+pub use self::images::{Image, ImageChange, ImageFault, ImageKind, image_name_of};
 pub use self::isolation::{FormerOwner, Isolation};
 pub use self::luns::{FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, Standing};
 pub use self::mail::{Mail, MailSecurity};
@@ -246,6 +248,9 @@ pub struct Leftover {
     /// Set on a kept file that is in the trash, and must be restored before it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash: Option<Box<Trashed>>,
+    /// The former trash record of a kept file, which can still become its VM's disk or an image again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<Box<Trashed>>,
     /// The tags whose quotas the file counts against while it is kept.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tags: BTreeSet<Name>,

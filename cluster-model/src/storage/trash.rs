@@ -4,6 +4,7 @@ use crate::ids::{LogIndex, VolumeId};
 use crate::replicated::command::{Command, TrashCommand};
 use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{ClusterState, Leftover};
+use crate::replicated::state::{DiskSource, DiskSpec};
 
 /// Bounds the time that a file's age loses when the leader changes.
 const AGE_INTERVAL_S_MAX: u32 = 600;
@@ -32,9 +33,7 @@ pub fn to_reclaim(
     size_bytes: u64,
     free_bytes: u64,
 ) -> Option<LogIndex> {
-    let reserve_bytes = (size_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX);
-    let pending = (state.leftovers.values()).filter(|file| file.volume == volume && !file.keep);
-    let pending_bytes: u64 = pending.map(|file| file.size_bytes).sum();
+    let (reserve_bytes, pending_bytes) = (reserve_bytes(size_bytes), pending_bytes(state, volume));
     let mut lacking_bytes = reserve_bytes.saturating_sub(free_bytes.saturating_add(pending_bytes));
     let files = state.trash_on(volume);
     let mut files: Vec<_> = files
@@ -60,4 +59,31 @@ pub fn to_fence(state: &ClusterState) -> impl Iterator<Item = &Leftover> {
         let volume = state.volumes.get(&file.volume);
         volume.is_some_and(|it| it.fence.stores_tokens() && !state.is_shared(it.id))
     })
+}
+
+/// The free space below which a volume of that size deletes its trash early.
+pub fn reserve_bytes(size_bytes: u64) -> u64 {
+    (size_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX)
+}
+
+/// The most that the deletions in progress can free.
+pub(super) fn pending_bytes(state: &ClusterState, volume: VolumeId) -> u64 {
+    let pending = (state.leftovers.values()).filter(|file| file.volume == volume && !file.keep);
+    pending.map(|file| file.size_bytes).sum()
+}
+
+/// Lists the files in the trash whose names these new disks ask for.
+pub fn in_the_way<'s>(state: &'s ClusterState, disks: &[DiskSpec]) -> Vec<&'s Leftover> {
+    let new = disks
+        .iter()
+        .filter(|disk| disk.source != DiskSource::Existing);
+    let files = new.filter_map(|disk| {
+        state.leftovers.get(&Leftover::key(
+            state.volume_named(&disk.volume)?.id,
+            &disk.path,
+        ))
+    });
+    files
+        .filter(|file| file.trash.is_some() && file.deleted_image().is_none())
+        .collect()
 }

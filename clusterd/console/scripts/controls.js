@@ -111,6 +111,7 @@ export const CONTROLS = {
 export const NO_CONTROL = {
   AlertSilence: "For maintenance scripts. The console shows alerts whether or not they are silenced.",
   ClusterShutdown: "Precedes powering off the hosts, which needs a shell or a UPS monitor.",
+  ImageMove: "A step in retiring a volume, for which the VMs that read the image must be stopped.",
   RemoteTakeOver: "One step of `cluster recover --scan`, which must then recreate the lost cluster's VMs.",
   VmApply: "Applies a definition file. Create VM and the editing dialogs use VmCreate and VmSet.",
   VmDiskDelete: "For tools that manage disks separately. Detach uses VmSet.",

@@ -28,6 +28,7 @@ pub const KINDS: [&str; 39] = [
     "kvm-missing",
     "links-down",
     "lun-rescan-needed",
+    "image-damaged",
     "machine-held",
     "machine-waits",
     "memory-pressure",

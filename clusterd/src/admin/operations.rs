@@ -142,6 +142,9 @@ impl OperationsService {
         client_key: &str,
         resume: bool,
     ) -> Result<OperationView, Status> {
+        if let Task::ImportImage { name, .. } | Task::CreateImage { name, .. } = &task {
+            self.admin.look_for_image(change.principal, name).await;
+        }
         let command = OperationCommand::Start {
             client_key: (task.needs_client() && !client_key.is_empty()).then(|| client_key.into()),
             task: Box::new(task),

@@ -65,6 +65,7 @@ impl AdminService {
         let mut tasks = JoinSet::new();
         tasks.spawn(super::access::oidc::monitor(node.clone()));
         tasks.spawn(super::storage::volumes::maintenance::measure(node.clone()));
+        tasks.spawn(super::storage::volumes::record_writer::run(node.clone()));
         tasks.spawn(super::storage::volumes::maintenance::store_definitions(
             node.clone(),
         ));
@@ -177,6 +178,8 @@ impl AdminService {
         change: &ChangeRequest<'_>,
         command: Command,
     ) -> Result<(LogIndex, Outcome), Status> {
+        let demands = cluster_model::storage::space::demands(&self.state(), &command);
+        Box::pin(self.check_space(change, demands, false)).await?;
         self.propose_as(&change.request, change, command).await
     }
 

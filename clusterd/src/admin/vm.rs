@@ -55,6 +55,9 @@ impl AdminService {
         request: VmCreateRequest,
     ) -> Result<VmReply, Status> {
         request.spec.iter().try_for_each(spec::check_bounds)?;
+        if let Some(reply) = self.forward_recovery(principal, &request).await? {
+            return Ok(reply);
+        }
         let principal = &principal
             .clone()
             .with_content(&mac_addresses::without_generated(&request));
@@ -76,9 +79,11 @@ impl AdminService {
             disks,
             desired,
         };
+        self.free_names(&change, &command, false).await?;
         if request.start {
             self.admit(&change, std::slice::from_ref(&command)).await?;
         }
+        let command = self.with_stored_snapshots(&change, command).await?;
         let (_, outcome) = self.propose(&change, command).await?;
         match outcome {
             Outcome::Vm(id) => self.prepared_reply(id).await,

@@ -52,6 +52,9 @@ impl Executor {
 fn advice(state: &ClusterState, vm: &Vm, file: &Disk) -> String {
     let (name, path, volume) = (&vm.name, &file.path, state.volume_label(file.volume));
     let remedy = match vm.disks.iter().position(|disk| disk.id == file.id) {
+        Some(at) if vm.disks[at].path != *path => format!(
+            "use the disk without the data of its image: clusterctl volume delete-file {volume} {path}"
+        ),
         Some(at) if vm.disks[at].bus == cluster_model::Bus::Nvram => {
             format!("discard its UEFI variables and TPM state with `vm set {name} --new-nvram`")
         }

@@ -62,6 +62,8 @@ pub(super) enum StepError {
     Owner(#[from] OwnerError),
     #[error(transparent)]
     San(#[from] SanError),
+    #[error(transparent)]
+    Space(#[from] cluster_model::storage::space::Shortage),
 }
 
 impl StepError {
@@ -113,6 +115,7 @@ impl StepError {
             | StepError::NotArmed(_)
             | StepError::Fetch(_)
             | StepError::San(_)
+            | StepError::Space(_)
             | StepError::BadTicket => FailureKind::Host,
         };
         Failure::new(kind, chain(self))

@@ -40,17 +40,24 @@ pub(crate) async fn read<T: DeserializeOwned>(
     files: &VolumeFiles,
     name: &str,
 ) -> io::Result<Option<T>> {
-    let path = format!("{DIRECTORY}/{name}");
-    let read = match files.read_small(&path).await {
+    read_json(files, &format!("{DIRECTORY}/{name}")).await
+}
+
+/// Like [`read`], for any private file.
+pub(super) async fn read_json<T: DeserializeOwned>(
+    files: &VolumeFiles,
+    path: &str,
+) -> io::Result<Option<T>> {
+    let read = match files.read_small(path).await {
         // NFS reports a stale handle if the file is replaced or removed during the read.
-        Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(&path).await,
+        Err(error) if error.kind() != io::ErrorKind::TimedOut => files.read_small(path).await,
         read => read,
     };
     match read.map(|json| serde_json::from_slice(&json)) {
         Ok(Ok(stored)) => Ok(Some(stored)),
         // The error's text could quote cloud-init secrets.
         Ok(Err(_)) => {
-            tracing::warn!(target: LOG_TARGET, file = name, "cannot parse a VM definition");
+            tracing::warn!(target: LOG_TARGET, file = path, "cannot parse a VM definition or file record");
             Ok(None)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -59,7 +66,7 @@ pub(crate) async fn read<T: DeserializeOwned>(
 }
 
 /// Skips a file of another user, such as one that was copied back as root, so that it does not hide the others.
-fn unless_denied<T>(read: io::Result<Option<T>>) -> io::Result<Option<T>> {
+pub(super) fn unless_denied<T>(read: io::Result<Option<T>>) -> io::Result<Option<T>> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
         read => read,

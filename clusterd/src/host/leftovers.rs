@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use cluster_model::remote::RemoteCommand;
 use cluster_model::storage::owner::OwnerRecord;
+use cluster_model::storage::records;
 use cluster_model::{Command, Leftover, NodeId, VolumeId};
 
+use super::file_records;
 use super::retries::Subject;
+use super::volume_files::VolumeFiles;
 use super::{Host, definitions};
 use crate::log::Log;
 
@@ -94,6 +97,8 @@ enum DeleteError {
     Read(#[from] crate::raft::ReadError),
     #[error("cannot read which cluster owns it: {0}")]
     OwnerUnknown(String),
+    #[error("cannot record that its disk is complete: {0}")]
+    Unrecorded(#[from] std::io::Error),
     #[error("it belongs to another cluster, and cannot be forgotten yet: {0}")]
     Foreign(crate::log::CommandError),
 }
@@ -139,7 +144,16 @@ async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), Delet
     if !log.state().is_to_delete(file) {
         return Ok(());
     }
-    host.broker.delete_file(&log.state(), file, found).await?;
+    let state = log.state();
+    if let Some(((disk, record), volume)) =
+        records::completion(&state, file).zip(state.volumes.get(&file.volume))
+    {
+        let files = VolumeFiles::new(&host.broker, &state, volume);
+        if file_records::read(&files, disk).await?.as_ref() != Some(&record) {
+            file_records::set(&files, disk, Some(&record)).await?;
+        }
+    }
+    host.broker.delete_file(&state, file, found).await?;
     let gone = Command::FileGone {
         volume: file.volume,
         path: file.path.clone(),

@@ -180,9 +180,14 @@ impl VolumeFiles {
         Ok(in_time(self.client().await?.read(request)).await?.data)
     }
 
-    /// Reads a private file of up to 1 MiB.
+    /// Reads a private file of up to 8 MiB.
     pub async fn read_small(&self, path: &str) -> io::Result<Bytes> {
-        self.read(path, 0, SMALL_FILE_BYTES_MAX).await
+        let data = self.read(path, 0, SMALL_FILE_BYTES_MAX).await?;
+        if data.len() < SMALL_FILE_BYTES_MAX as usize {
+            return Ok(data);
+        }
+        self.read(path, 0, storage_disk::store::files::READ_BYTES_MAX)
+            .await
     }
 
     /// Replaces a private file with the chunks, and syncs it.
@@ -239,6 +244,18 @@ impl VolumeFiles {
         };
         let created = in_time(self.disk_client().await?.create_disk(request)).await;
         created.map(drop)
+    }
+
+    /// The space that a disk or snapshot file occupies.
+    pub(crate) async fn used_bytes(&self, path: &str) -> io::Result<u64> {
+        let request = wire::MeasureFilesRequest {
+            files: vec![self.file(path)],
+        };
+        Ok(in_time(self.disk_client().await?.measure_files(request))
+            .await?
+            .used_bytes
+            .iter()
+            .sum())
     }
 
     /// The real size of a disk or snapshot file.

@@ -36,7 +36,7 @@ pub(super) async fn write(
     let file = attempt.current()?.files.first().cloned();
     let data = match (from, file) {
         (_, Some(file)) if file.complete => return Ok(()),
-        (ImageSource::Disk { .. }, file) => {
+        (ImageSource::Disk { .. } | ImageSource::Moved, file) => {
             source::open(attempt, 0, None, file.map_or(0, |it| it.checkpoint))
         }
         // The daemon has restarted. The next attempt gets a new file, because the server may send other contents.

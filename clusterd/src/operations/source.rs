@@ -136,9 +136,10 @@ pub(super) fn reader(
         (Some((_, Repository::Foreign { node, .. })), _) => return Some(*node),
         (Some((_, Repository::Volume(volume))), _) => *volume,
         (None, Some(file)) => file.volume,
-        (None, None) => {
-            return snapshot_reader::reader(state, state.vm_of_operation(operation)?, me);
-        }
+        (None, None) => match operation.task.moved_image() {
+            Some(name) => state.images.get(name)?.volume,
+            None => return snapshot_reader::reader(state, state.vm_of_operation(operation)?, me),
+        },
     };
     repository::node_reaching(state, state.volumes.get(&volume)?, me)
 }
@@ -175,6 +176,9 @@ pub(crate) fn read_here(member: Arc<Member>, operation: Arc<Operation>, part: Pa
             };
             return read_backup(&member, (backup, from), key, part, &extents).await;
         }
+        if let Some(name) = operation.task.moved_image() {
+            return read_image(&member, name, part.offset, &extents).await;
+        }
         if let Some(file) = operation.task.vm().zip(moved_file(&operation, part.index)) {
             return read_file(&member, file, part.offset, &extents).await;
         }
@@ -199,6 +203,25 @@ pub(super) fn vm_of(backup: &str) -> &str {
 pub(super) fn disk_of(manifest: &Manifest, index: usize) -> Result<&DiskBackup, Fault> {
     let disk = manifest.disks.get(index);
     disk.ok_or_else(|| Fault::permanent("E-DAMAGED", "the backup lacks a disk"))
+}
+
+async fn read_image(
+    member: &Member,
+    name: &cluster_model::Name,
+    offset: u64,
+    extents: &Extents,
+) -> Result<(), Fault> {
+    let image = member.state().images.get(name).cloned();
+    let image = image.ok_or_else(|| Fault::permanent("E-NOTFOUND", "the image was deleted"))?;
+    let (files, mut next) = (files_of(member, image.volume)?, Some(offset));
+    while let Some(offset) = next {
+        let reply = files
+            .read_disk((&image.path, image.size_bytes), uid_of(member), offset)
+            .await?;
+        next = reply.next;
+        snapshot_reader::send_reply(reply, extents).await?;
+    }
+    Ok(())
 }
 
 async fn read_backup(

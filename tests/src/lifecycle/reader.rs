@@ -123,6 +123,7 @@ async fn read(connection: &mut Connection, args: &[&str]) -> Result<Option<Value
                     name: name.into(),
                     page,
                     definitions: false,
+                    ..Default::default()
                 };
                 let reply = api.volume_files(request).await?.into_inner();
                 Ok::<_, CliError>((reply.files, reply.next_page))

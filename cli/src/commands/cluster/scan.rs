@@ -116,6 +116,8 @@ impl Args {
 
 /// The result of a scan.
 struct Scan {
+    /// The names of the images to register, by file.
+    images: BTreeMap<String, String>,
     /// The VMs to recreate, by name.
     found: BTreeMap<String, VmDefinition>,
     /// The files that belong to existing VMs, each with the reason.
@@ -128,15 +130,19 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
     let mut unattached = BTreeMap::new();
     let mut files = volume::files(connection, &args.scan).await?;
     let mut other_owners = BTreeSet::new();
+    let (mut images, mut incomplete) = (BTreeMap::new(), BTreeSet::new());
     let stored = proto::pages::all(async |page| {
         let name = args.scan.clone();
         let request = VolumeFilesRequest {
             name,
             page,
             definitions: true,
+            ..Default::default()
         };
         let reply = connection.api.volume_files(request).await?.into_inner();
         other_owners.extend(reply.other_owners);
+        images.extend(reply.images.into_iter().map(|it| (it.path, it.vm)));
+        incomplete.extend(reply.incomplete);
         unattached.extend(reply.unattached.into_iter().map(|it| (it.path, it.vm)));
         Ok::<_, CliError>((reply.definitions, reply.next_page))
     })
@@ -173,6 +179,17 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
         );
         skipped.push((path, why));
     }
+    files.retain(|file| {
+ let (volume, path) = (&args.scan, &file.path);
+ let why = match file.state() {
+  _ if images.contains_key(path) => return false,
+  _ if incomplete.contains(path) => format!("an unfinished copy has left it; to delete it: clusterctl volume delete-file {volume} {path}"),
+  FileState::Unknown | FileState::Kept if disk_files::is_image(path) => "it is named like an image, but has no record; import its source, or a copy of it: clusterctl image import FILE".to_owned(),
+  _ => return true,
+ };
+ skipped.push((path.clone(), why));
+ false
+});
     let mut groups = disk_files::group(files);
     for (vm, former) in existing.iter().filter_map(|vm| groups.remove_entry(vm)) {
         for file in former.disks.into_iter().chain(former.nvram) {
@@ -204,7 +221,11 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
         }
         found.insert(name, vm);
     }
-    Ok(Scan { found, skipped })
+    Ok(Scan {
+        images,
+        found,
+        skipped,
+    })
 }
 
 /// Creates stopped VMs for the volume's unowned files.
@@ -225,7 +246,11 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         };
         connection.remotes.remote_take_over(request).await?;
     }
-    let Scan { mut found, skipped } = scan(&mut connection, &args).await?;
+    let Scan {
+        images,
+        mut found,
+        skipped,
+    } = scan(&mut connection, &args).await?;
     for (path, why) in &skipped {
         eprintln!("skipped {path}: {why}");
     }
@@ -254,7 +279,10 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         vec![name.clone(), paths.join(", "), output::bytes(bytes), boot]
     };
     if c.output == Format::Table {
-        if found.is_empty() {
+        for (path, name) in &images {
+            output::text(format!("found the image {name} in {path}"))?;
+        }
+        if found.is_empty() && images.is_empty() {
             output::text(format!("found no VM to recreate on {}", args.scan))?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -267,6 +295,27 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::FAILURE);
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
+    let mut registered = Vec::new();
+    for (number, (path, name)) in images.into_iter().enumerate() {
+        let request = VolumeFileLeaveRequest {
+            change: c.change_of(&format!("image.{number}")),
+            volume: args.scan.clone(),
+            path,
+            keep: true,
+        };
+        match connection.api.volume_file_leave(request).await {
+            Ok(_) => registered.push(name),
+            Err(error) => {
+                refused.push((format!("image {name}"), CliError::from(error).to_string()))
+            }
+        }
+    }
+    // The definitions omitted the CDs whose images were unknown.
+    if !registered.is_empty() {
+        let mut again = scan(&mut connection, &args).await?.found;
+        again.retain(|name, _| found.contains_key(name));
+        found.extend(again);
+    }
     for (name, vm) in found {
         if !vm.problem.is_empty() {
             refused.push((name, vm.problem));
@@ -306,10 +355,13 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         }
     }
     match c.output {
-        Format::Json => {
-            output::json(&json!({ "made": made, "refused": refused, "skipped": skipped }))?
-        }
+        Format::Json => output::json(
+            &json!({ "made": made, "refused": refused, "skipped": skipped, "images": registered }),
+        )?,
         Format::Table => {
+            for name in &registered {
+                output::text(format!("✔ image {name}"))?;
+            }
             for name in &made {
                 output::text(format!("✔ {name}; start it: clusterctl vm start {name}"))?;
             }

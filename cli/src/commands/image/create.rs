@@ -1,9 +1,11 @@
-//! `clusterctl image create` and `image download`: images that the cluster makes by itself.
+//! `clusterctl image create`, `download` and `move`: image files that the cluster writes by itself.
 
 use std::path::Path;
 use std::process::ExitCode;
 
-use proto::admin::{ImageCreateRequest, ImageDownloadRequest, ImageKind, OperationView};
+use proto::admin::{
+    ImageCreateRequest, ImageDownloadRequest, ImageKind, ImageMoveRequest, OperationView,
+};
 
 use super::import::{Source, list, parse_kind, volume_or_default};
 use crate::client::{CliError, Connection};
@@ -52,6 +54,27 @@ pub(crate) struct DownloadArgs {
     /// Refuse the file unless it has this checksum: sha256:HEX, sha512:HEX or only the digits.
     #[arg(long)]
     checksum: Option<String>,
+}
+
+/// `image move`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    /// The image's name.
+    name: String,
+    /// The destination volume.
+    #[arg(long, value_name = "VOLUME", alias = "to-volume")]
+    volume: String,
+}
+
+pub(crate) async fn move_to(c: &Context, args: MoveArgs) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let request = ImageMoveRequest {
+        change: c.change(),
+        name: args.name.clone(),
+        volume: args.volume,
+    };
+    let started = connection.templates.image_move(request).await?;
+    await_image(c, &mut connection, started.into_inner(), &args.name).await
 }
 
 pub(crate) async fn from_vm(c: &Context, args: FromVmArgs) -> Result<ExitCode, CliError> {

@@ -212,16 +212,19 @@ async fn store(
     if !operations::are_available(&mut connection).await? {
         return upload_image(c, &mut connection, name, volume, kind, local).await;
     }
+    let disks = [DiskSource::File(local.into())];
+    let data_bytes = DiskSource::data_bytes(&disks, &mut connection, &volume).await?;
     let request = ImageImportRequest {
         change: c.change_of(&name),
         client_key: operations::client_key(&(identity.mark(expected), &name, &volume)),
         name: name.clone(),
         kind: kind.into(),
         volume,
-        size_bytes: local.disk_bytes(),
+        size_bytes: disks[0].size_bytes(),
+        data_bytes: data_bytes.iter().sum(),
     };
     let started = connection.operations.image_import(request).await?;
-    let disks = [DiskSource::File(local.into())];
+
     operations::upload(c, &mut connection, started.into_inner(), &disks).await?;
     let image = list(&mut connection)
         .await?

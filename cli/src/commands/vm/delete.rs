@@ -54,6 +54,15 @@ pub(super) async fn run(
                 .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
         )
         .collect();
+    if !purge && !keep_disks && !files.is_empty() {
+        let full = trash::almost_full(&mut connection).await;
+        if let Some(disk) = files.iter().find(|disk| full.contains(&disk.volume)) {
+            eprintln!(
+                "warning: {} is almost full, so the deletion cannot be undone; --keep-disks keeps the files",
+                disk.volume
+            );
+        }
+    }
     let verb = if purge {
         "Permanently delete"
     } else {
@@ -87,7 +96,7 @@ pub(super) async fn run(
                     ""
                 };
                 output::text(format!(
-                    "  The disks{except} stay in the trash for up to {time}; to undo: clusterctl volume trash restore --vm {name}"
+                    "  The disks{except} stay in the trash for up to {time}, or until their file names are reused; to undo: clusterctl volume trash restore --vm {name}"
                 ))?;
             }
         }

@@ -61,6 +61,12 @@ fn origin(path: &str) -> (String, (bool, u64), u64) {
     (vm.to_owned(), age, disk)
 }
 
+/// Whether the file is named like an image, and not like a disk that was uploaded.
+pub(crate) fn is_image(path: &str) -> bool {
+    cluster_model::replicated::state::image_name_of(path).is_some()
+        && path.strip_suffix(".raw") == Some(&origin(path).0)
+}
+
 /// Groups files by VM name. If several VMs had one name, the later ones get a suffix.
 pub fn group(mut files: Vec<VolumeFile>) -> BTreeMap<String, FormerVm> {
     files.retain(|file| {

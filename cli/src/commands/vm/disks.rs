@@ -83,10 +83,16 @@ pub(crate) async fn prepare(c: &Context, name: String) -> Result<ExitCode, CliEr
     };
     let vm = connection.api.vm_prepare(request).await?.into_inner().vm;
     let vm = await_files(c, &mut connection, vm.unwrap_or_default()).await?;
+    if vm.preparing.is_empty() && super::image_disks::has_unfilled(&vm) {
+        return Err(CliError::Refused {
+            code: "E-FAILED".into(),
+            message: format!(
+                "a disk of {name} still lacks data from its image; to complete it: clusterctl vm unlink {name}"
+            ),
+        });
+    }
     let words = if vm.state() != VmState::Stopped {
         format!("{name} is {}; only a stopped VM needs this", vm.state())
-    } else if vm.preparing.is_empty() && super::image_disks::has_unfilled(&vm) {
-        format!("a disk of {name} is filled at its next start: clusterctl vm start {name}")
     } else if vm.preparing.is_empty() && vm.unprepared.is_empty() {
         format!("✔ the disks of {name} are ready")
     } else {

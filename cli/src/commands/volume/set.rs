@@ -1,4 +1,4 @@
-//! `clusterctl volume set`: changes a volume's address or credentials.
+//! `clusterctl volume set`: changes a volume's address, credentials or nodes.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,21 +14,28 @@ use crate::client::CliError;
 #[command(after_help = "\
 Examples:
   clusterctl volume set vol-a --url nfs://10.9.0.11/srv/baton
-  clusterctl volume set share --keytab baton.keytab")]
+  clusterctl volume set share --keytab baton.keytab
+  clusterctl volume set san --nodes n1,n2,n3")]
 pub(crate) struct Args {
     /// The volume's name.
     name: String,
     /// The new location, in the format of `volume add`. The volume's VMs must be stopped. An SMB or RBD
     /// volume needs its credentials again.
-    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring"])]
+    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes"])]
     url: Option<String>,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.
-    #[arg(long, value_name = "FILE", requires = "url")]
+    #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// Send one unencrypted MOUNT request, as for `volume add`.
-    #[arg(long, requires = "url")]
+    #[arg(long)]
     mount_in_clear: bool,
+    /// Attach the volume to exactly these comma-separated nodes.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["url", "all_nodes"])]
+    nodes: Vec<String>,
+    /// Attach the volume to all nodes, including future ones.
+    #[arg(long, conflicts_with = "url")]
+    all_nodes: bool,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -45,6 +52,8 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         url: args.url.unwrap_or_default(),
         tls_ca: tls_ca.unwrap_or_default(),
         mount_in_clear: args.mount_in_clear,
+        nodes: args.nodes,
+        all_nodes: args.all_nodes,
     };
     let view = c.connect().await?.api.volume_set(request).await?;
     print_fence(c, &view.into_inner())?;

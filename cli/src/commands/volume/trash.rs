@@ -2,7 +2,11 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{TrashEmptyRequest, TrashListRequest, TrashRestoreRequest, TrashedFile};
+use cluster_model::storage::trash::reserve_bytes;
+use proto::admin::{
+    ImageListRequest, TrashEmptyRequest, TrashListRequest, TrashRestoreRequest, TrashedFile,
+    VolumeListRequest, VolumeState,
+};
 
 use crate::Context;
 use crate::client::{CliError, Connection};
@@ -15,7 +19,7 @@ pub(crate) enum Command {
         /// The volume's name. Default: all volumes.
         volume: Option<String>,
     },
-    /// Recreate a deleted VM with its disks, undo a restore in place, or retain one file for another VM.
+    /// Recreate a deleted VM with its disks, undo a restore in place, restore an image, or retain one file for another VM.
     #[command(override_usage = "\
 clusterctl volume trash restore [OPTIONS] --vm NAME
        clusterctl volume trash restore [OPTIONS] VOLUME FILE")]
@@ -77,7 +81,39 @@ pub(crate) async fn time_left(
 ) -> Option<String> {
     let reply = connection.api.trash_list(TrashListRequest::default()).await;
     let file = reply.ok()?.into_inner().files.into_iter().find(is_it)?;
-    Some(rounded(file.expires_in_s))
+    let is_kept = !almost_full(connection).await.contains(&file.volume);
+    is_kept.then(|| rounded(file.expires_in_s))
+}
+
+/// Lists the volumes that have too little space to keep their trash.
+pub(crate) async fn almost_full(connection: &mut Connection) -> Vec<String> {
+    let reply = connection
+        .api
+        .volume_list(VolumeListRequest::default())
+        .await;
+    let volumes = reply
+        .map(|it| it.into_inner().volumes)
+        .unwrap_or_default()
+        .into_iter();
+    let full = volumes.filter(|it| {
+        it.state() == VolumeState::Healthy && it.free_bytes < reserve_bytes(it.size_bytes)
+    });
+    full.map(|it| it.name).collect()
+}
+
+/// Describes a file that was just retained or restored.
+pub(super) async fn retained_text(connection: &mut Connection, volume: &str, path: &str) -> String {
+    let reply = connection.api.image_list(ImageListRequest {}).await;
+    let images = reply.map(|it| it.into_inner().images).unwrap_or_default();
+    match images
+        .iter()
+        .find(|it| it.volume == volume && it.path == path)
+    {
+        Some(image) => format!("✔ {path} is the image {} again", image.name),
+        None => format!(
+            "✔ {path} is retained on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{path}"
+        ),
+    }
 }
 
 async fn list(c: &Context, connection: &mut Connection, volume: String) -> Result<(), CliError> {
@@ -141,21 +177,20 @@ async fn restore(
     }
     let volume = args.volume.unwrap_or_default();
     let path = args.file.unwrap_or_default();
-    let text = match args.new_name.as_ref().or(args.vm.as_ref()) {
-        Some(name) => format!("✔ {name} is restored; start it: clusterctl vm start {name}"),
-        None => format!(
-            "✔ {path} is retained on {volume}; to use it: clusterctl vm create NAME --disk {volume}:existing:{path}"
-        ),
-    };
+    let name = args.new_name.clone().or(args.vm.clone());
     let request = TrashRestoreRequest {
         change: c.change(),
         vm: args.vm.unwrap_or_default(),
         deletion: args.deletion.unwrap_or_default(),
         new_name: args.new_name.unwrap_or_default(),
-        volume,
-        path,
+        volume: volume.clone(),
+        path: path.clone(),
     };
     let done = connection.api.trash_restore(request).await?;
+    let text = match name {
+        Some(name) => format!("✔ {name} is restored; start it: clusterctl vm start {name}"),
+        None => retained_text(connection, &volume, &path).await,
+    };
     c.print(&done.into_inner(), text)
 }
 

@@ -133,6 +133,7 @@ const OPERATOR: &[&str] = &[
 ];
 const ADMIN: &[&str] = &[
     "ImageDownload",
+    "ImageMove",
     "RemoteAdd",
     "RemoteSet",
     "RemoteRemove",

@@ -203,6 +203,7 @@ fn rule(command: &Command) -> Rule {
         | Command::RenameNode { .. }
         | Command::AddVolume { .. }
         | Command::RelocateVolume { .. }
+        | Command::Volume { .. }
         | Command::SetAccount { .. }
         | Command::RemoveVolume { .. }
         | Command::LeaveFile { .. }

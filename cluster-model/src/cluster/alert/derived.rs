@@ -47,6 +47,13 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
     for refusal in (state.accounts.keys()).filter_map(|id| state.account_refusal(*id)) {
         say("storage-refuses", worded(&refusal));
     }
+    for advice in state
+        .images
+        .iter()
+        .filter_map(|(name, it)| it.repair_advice(it.original_name(name).as_str()))
+    {
+        say("image-damaged", worded(&advice));
+    }
     for says in state.delayed_lun_growth() {
         say("lun-rescan-needed", says);
     }

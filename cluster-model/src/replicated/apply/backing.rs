@@ -3,13 +3,16 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::Applied;
 use super::Entry;
 use super::specs::{bad, file_name_is_plain};
 use crate::feature_levels::BACKED_DISKS;
+use crate::feature_levels::FILE_RECORDS;
 use crate::ids::{DiskId, Name, Token, VmId, VolumeId};
 use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
     Backing, Bus, ClusterState, DiskSource, DiskSpec, ImageKind, Leftover, Vm, VmSpec, Volume,
     split_map_path,
@@ -39,6 +42,7 @@ impl ClusterState {
                 Ok(backing) => backing,
                 Err(problem) => return bad(field, problem),
             },
+            DiskSource::Image(_) if self.settings.full_copies => None,
             DiskSource::Image(image) => self.new_backing(spec, disk, volume, image).ok(),
             DiskSource::Linked(image) => match self.new_backing(spec, disk, volume, image) {
                 Ok(backing) => Some(Backing {
@@ -110,12 +114,15 @@ impl ClusterState {
     fn kept_backing(&self, disk: &DiskSpec, volume: &Volume) -> Result<Option<Backing>, String> {
         let kept = self.leftovers.get(&Leftover::key(volume.id, &disk.path));
         if let Some(backing) = kept.and_then(|file| file.backing.as_deref()) {
-            return Ok(Some(backing.clone()));
+            return self
+                .lost_image(&disk.path, backing)
+                .map_or(Ok(Some(backing.clone())), Err);
         }
         let Some((map, digest)) = self.adopted_map(volume.id, &disk.path) else {
             return Ok(None);
         };
-        let images = (self.images.iter()).filter(|(_, image)| image.kind == ImageKind::Disk);
+        let images = (self.images.iter())
+            .filter(|(_, image)| image.kind == ImageKind::Disk && image.fault.is_none());
         // A link would keep a deleted image forever.
         let mut images =
             images.filter_map(|(name, image)| Backing::of(name, image, !image.is_retired(name)));
@@ -127,6 +134,69 @@ impl ClusterState {
         match found {
             Some(backing) => Ok(Some(backing)),
             None => Err(text!(AdoptedDiskNeedsImage, path = disk.path, digest)),
+        }
+    }
+
+    /// Explains that the cluster lacks the image of the disk file `path`, if it does.
+    pub(super) fn lost_image(&self, path: &str, backing: &Backing) -> Option<String> {
+        let is_lost = self.level >= FILE_RECORDS && !self.images.contains_key(&backing.image);
+        is_lost.then(|| text!(AdoptedDiskNeedsImage, path, digest = backing.digest))
+    }
+
+    /// Treats a backed file as complete, on an administrator's word.
+    pub(super) fn forget_map(
+        &mut self,
+        entry: &Entry<'_>,
+        volume: VolumeId,
+        path: &str,
+    ) -> Applied {
+        if let Some(vm) = self.disk_user(volume, path) {
+            if vm.ownership.owner.is_some() {
+                return bad("file", text!(VmNotStopped, name = vm.name));
+            }
+            let mut disks = vm.disks.iter();
+            if let Some(disk) = disks.find(|it| it.made && it.volume == volume && it.path == path) {
+                self.forget_backing(entry, vm.id, disk.id)?;
+            }
+        } else if let Some(file) = self.leftovers.get_mut(&Leftover::key(volume, path)) {
+            let backed = file.clone();
+            if file.backing.take().is_some() {
+                self.leave_map_of(&backed, entry.at_ms);
+            }
+        }
+        Ok(Outcome::Nothing)
+    }
+
+    /// Gives stale disks and kept files the backings that a comparison has found.
+    pub(super) fn adopt_backings(&mut self, volume: VolumeId, found: &BTreeMap<String, Backing>) {
+        for (path, backing) in found {
+            let images = self
+                .images
+                .iter()
+                .filter(|(_, it)| it.kind == ImageKind::Disk);
+            let mut images =
+                images.filter_map(|(name, it)| Backing::of(name, it, !it.is_retired(name)));
+            let backing = Box::new(
+                images
+                    .find(|it| backing.accepts(it))
+                    .unwrap_or_else(|| backing.clone()),
+            );
+            let user = self
+                .disk_user(volume, path)
+                .filter(|vm| vm.stale.is_some())
+                .map(|vm| vm.id);
+            let disks = user
+                .and_then(|vm| self.vms.get_mut(&vm))
+                .into_iter()
+                .flat_map(|vm| &mut vm.disks);
+            for disk in disks.filter(|it| it.volume == volume && it.path == *path) {
+                disk.backing = Some(backing.clone());
+            }
+            self.leftovers
+                .remove(&Leftover::key(volume, &backing.map_path(path)));
+            self.leftovers
+                .entry(Leftover::key(volume, path))
+                .and_modify(|it| it.backing = Some(backing));
         }
     }
 
@@ -165,6 +235,7 @@ impl ClusterState {
             at_ms,
             keep: false,
             trash: None,
+            retained: None,
             tags: Default::default(),
             backing: None,
         };

@@ -393,6 +393,10 @@ impl ClusterState {
                 .filter(|vm| vm.ownership.owner.is_none());
             unowned.for_each(|vm| vm.suspend_preparation());
         }
+        // Only clusters that were created with backed disks have a trash by default. Scripts for the others expect complete files.
+        if to == crate::feature_levels::FILE_RECORDS {
+            self.settings.full_copies = self.settings.trash_retention_s == 0;
+        }
         if to == crate::feature_levels::COMPARED_RECORDS {
             self.mark_recovered_records(entry);
         }

@@ -134,6 +134,7 @@ impl ClusterState {
             }
         }
         if let Some(comparison) = comparison {
+            self.adopt_backings(volume, &comparison.backings);
             self.forget_completed_backings(volume, &comparison.created);
         }
         let compared = (self.level >= COMPARED_RECORDS)

@@ -118,6 +118,7 @@ impl ClusterState {
                 fence,
                 settle_ms,
             } => self.certify_volume(entry, *volume, *fence, *settle_ms),
+            Command::Volume { volume, change } => self.change_volume(entry, *volume, change),
             Command::RelocateVolume {
                 volume,
                 url,

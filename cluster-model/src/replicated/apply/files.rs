@@ -65,6 +65,7 @@ impl ClusterState {
                 // A file whose creation never completed is deleted.
                 keep: anothers || (keep && disk.made),
                 trash: None,
+                retained: None,
                 tags: self.with_quota(&vm.spec.tags),
                 backing: disk.backing.clone(),
             };
@@ -158,6 +159,15 @@ impl ClusterState {
                 Ok(Outcome::Nothing)
             };
         }
+        if keep
+            && self.leftovers.get(&key).is_some_and(|it| {
+                it.retained.is_some() && it.size_bytes == size_bytes && token <= it.token
+            })
+        {
+            return self
+                .restore_image(entry, &key)
+                .unwrap_or(Ok(Outcome::Nothing));
+        }
         if self.leftovers.len() >= LEFTOVERS_MAX && !self.leftovers.contains_key(&key) {
             return Err(Rejection::TooLarge {
                 what: text!(LimitUnusedFiles).into(),
@@ -181,6 +191,7 @@ impl ClusterState {
             at_ms: entry.at_ms,
             keep,
             trash: None,
+            retained: None,
             tags,
             backing,
         };
@@ -321,6 +332,9 @@ impl ClusterState {
         match left {
             Some(known) if known.trash.is_some() => {
                 bad(text!(FileInTrash, path = disk.path, volume = disk.volume))
+            }
+            Some(known) if known.deleted_image().is_some() => {
+                bad(text!(FileWasImage, path = disk.path, volume = disk.volume))
             }
             Some(known) if !known.keep => bad(text!(
                 FileBeingDeleted,

@@ -6,15 +6,19 @@
 //!               └ imported as a disk ─► file kept until a VM attaches it
 //! ```
 
+mod replacement;
 mod retired;
 
 use super::{Applied, Entry, name_taken};
+use crate::feature_levels::FILE_RECORDS;
 use crate::feature_levels::OPTIONAL_CDS;
 use crate::ids::{Name, NodeId, Token, VolumeId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::limits::{DISK_BYTES, FIRMWARE_BYTES_MAX, SECTOR_BYTES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::ImageFault;
+use crate::replicated::state::{Backing, TrashOrigin};
 use crate::replicated::state::{
     Bus, ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness,
     QemuConfig, Vm, Volume,
@@ -88,6 +92,7 @@ impl ClusterState {
             through,
             at_ms: entry.at_ms,
             content: None,
+            fault: None,
         };
         self.images.insert(name.clone(), image);
         Ok(Outcome::Token(token))
@@ -100,7 +105,8 @@ impl ClusterState {
         size_bytes: u64,
         through: Option<NodeId>,
     ) -> Result<(), Rejection> {
-        if self.images.contains_key(name) {
+        if self.images.contains_key(name) || (self.level >= FILE_RECORDS && Backing::reserves(name))
+        {
             return Err(name_taken("image", name));
         }
         if self.images.len() >= IMAGES_MAX {
@@ -109,6 +115,16 @@ impl ClusterState {
                 max: IMAGES_MAX as u64,
             });
         }
+        self.check_image_file(kind, volume, size_bytes, through)
+    }
+
+    fn check_image_file(
+        &self,
+        kind: ImageKind,
+        volume: VolumeId,
+        size_bytes: u64,
+        through: Option<NodeId>,
+    ) -> Result<(), Rejection> {
         through.map(|node| self.node(node)).transpose()?;
         self.check_not_borrowed(volume)?;
         let there = self.volumes.get(&volume);
@@ -160,6 +176,7 @@ impl ClusterState {
         let detail = text!(ImageOnVolume, name, volume = self.volume_label(volume));
         let objects = vec![Object::Volume(volume)];
         self.note(entry, Severity::Info, objects, "image.added", detail, None);
+        self.replace_lost_images(name);
         Ok(Outcome::Nothing)
     }
 
@@ -172,7 +189,14 @@ impl ClusterState {
         }
         let gone = self.images.remove(name);
         let gone = gone.ok_or_else(|| unknown("image", name))?;
-        let left = Leftover {
+        let origin = TrashOrigin::DeletedImage {
+            name: gone.original_name(name),
+            image: gone.clone(),
+        };
+        let is_restorable = self.level >= FILE_RECORDS
+            && gone.content.is_some()
+            && gone.fault != Some(ImageFault::Missing);
+        let mut left = Leftover {
             volume: gone.volume,
             path: gone.path,
             size_bytes: gone.size_bytes,
@@ -182,9 +206,11 @@ impl ClusterState {
             at_ms: entry.at_ms,
             keep,
             trash: None,
+            retained: None,
             tags: Default::default(),
             backing: None,
         };
+        left.move_to_trash(self.trash_record(entry, origin).filter(|_| is_restorable));
         self.leftovers
             .insert(Leftover::key(left.volume, &left.path), left);
         Ok(Outcome::Nothing)
@@ -229,7 +255,10 @@ impl ClusterState {
     /// Schedules an imported disk that no VM took for deletion.
     fn give_up_disk(&mut self, name: &Name) -> Applied {
         let is_it = |left: &&mut Leftover| {
-            left.keep && left.of == name.as_str() && left.path == file_of(name, left.token)
+            left.keep
+                && left.of == name.as_str()
+                && left.deleted_image().is_none()
+                && left.path == file_of(name, left.token)
         };
         let known = self.leftovers.values_mut().find(is_it);
         let known = known.ok_or_else(|| unknown("image", name))?;
@@ -259,7 +288,7 @@ impl ClusterState {
                 size_bytes = known.size_bytes,
                 disk_bytes
             )),
-            Some(_) => Ok(()),
+            Some(known) => known.repair_advice(name).map_or(Ok(()), Err),
         }
     }
 

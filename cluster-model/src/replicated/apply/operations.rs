@@ -324,6 +324,7 @@ impl ClusterState {
                     at_ms: entry.at_ms,
                     keep,
                     trash: None,
+                    retained: None,
                     tags: self.with_quota(&operation.tags),
                     backing: None,
                 };

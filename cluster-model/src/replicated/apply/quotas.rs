@@ -9,6 +9,7 @@ mod tests;
 use super::specs::{PRIORITY_MAX, bad};
 use super::{Applied, Entry};
 use crate::ids::Name;
+use crate::replicated::command::VolumeChange;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::command::{Command, TrashCommand};
 use crate::replicated::event::{Object, Severity};
@@ -134,6 +135,10 @@ impl ClusterState {
         let of_vm = |vm| self.vms.get(vm).is_some_and(|it| it.specs().any(has_quota));
         match command {
             Command::CreateVm { spec, .. } => has_quota(spec),
+            Command::Volume {
+                change: VolumeChange::RecoverVm { vm, .. },
+                ..
+            } => has_quota(&vm.spec),
             Command::DefineVm { vm, spec, .. } => has_quota(spec) || of_vm(vm),
             Command::ChangeVm { .. } | Command::Trash(TrashCommand::RestoreVm { .. }) => true,
             Command::GrowDisk { vm, .. } => of_vm(vm),

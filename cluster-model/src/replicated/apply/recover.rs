@@ -79,6 +79,11 @@ impl ClusterState {
                 continue;
             }
             left.keep = true;
+            left.retained = left
+                .deleted_image()
+                .and(left.deletion())
+                .cloned()
+                .map(Box::new);
             // Its VM may have been restored since. A kept file in that VM's name would make its stored definition obsolete.
             if left.trash.take().is_some() {
                 left.of = format!("trash/{}", left.of);

@@ -472,6 +472,7 @@ pub(super) fn left_files(
         at_ms,
         keep: false,
         trash: None,
+        retained: None,
         tags: Default::default(),
     })
 }

@@ -108,6 +108,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
                 keep: true,
                 trash: None,
+                retained: None,
                 tags: self.with_quota(&vm.spec.tags),
                 backing: file.backing.clone(),
             };
@@ -151,7 +152,7 @@ impl ClusterState {
             for disk in &mut vm.disks {
                 if disk.volume == volume && comparison.created.contains(&disk.path) {
                     (disk.made, disk.image) = (true, None);
-                    // A map is created before its disk, so it is missing only if the lost log completed the fill.
+                    // The comparison omits the map if the lost log has completed the fill.
                     if (disk.map_file()).is_some_and(|map| !comparison.created.contains(&map.path))
                     {
                         disk.backing = None;
@@ -191,8 +192,16 @@ impl ClusterState {
     pub(super) fn check_record(&self, vm: &Vm) -> Result<(), Rejection> {
         match self.record_doubt(vm) {
             Some(why) => bad("disks", why),
-            None => self.check_sizes(vm),
+            None => self.check_sizes(vm).and_then(|()| self.check_images(vm)),
         }
+    }
+
+    fn check_images(&self, vm: &Vm) -> Result<(), Rejection> {
+        let lost = vm
+            .disks
+            .iter()
+            .find_map(|disk| self.lost_image(&disk.path, disk.backing.as_deref()?));
+        lost.map_or(Ok(()), |why| bad("disks", why))
     }
 
     /// Refuses other disks before the comparison, unless they are all on other volumes: the unchecked one may be lost.
@@ -219,7 +228,9 @@ impl ClusterState {
                 vm,
                 desired: Desired::Running,
                 ..
-            } => self.vms.get(vm).map_or(Ok(()), check_disk_list),
+            } => self.vms.get(vm).map_or(Ok(()), |vm| {
+                check_disk_list(vm).and_then(|()| self.check_images(vm))
+            }),
             _ => Ok(()),
         }
     }

@@ -90,6 +90,7 @@ impl ClusterState {
                     at_ms: entry.at_ms,
                     keep: false,
                     trash: None,
+                    retained: None,
                     tags: Default::default(),
                 };
                 original.move_to_trash(trashed.clone().filter(|_| known.disks.contains(old)));
@@ -180,6 +181,7 @@ impl ClusterState {
                 at_ms: entry.at_ms,
                 keep: false,
                 trash: None,
+                retained: None,
                 tags: Default::default(),
                 backing: None,
                 path: disk.path,

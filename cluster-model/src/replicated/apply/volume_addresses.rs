@@ -41,6 +41,13 @@ impl ClusterState {
         self.check_relocatable(volume)
     }
 
+    /// Whether a VM has a disk or an image on the volume, or is moving a disk there.
+    pub(super) fn uses_volume(&self, vm: &Vm, volume: VolumeId) -> bool {
+        let arriving = self.active_migration(vm.id).into_iter();
+        let mut disks = vm.reserved_disks().chain(arriving.flat_map(|it| &it.disks));
+        disks.any(|disk| disk.volume == volume) || self.filled_from(vm).any(|it| it.id == volume)
+    }
+
     /// Checks that nothing has the volume open under its current address.
     pub(crate) fn check_relocatable(&self, volume: &Volume) -> Result<(), Rejection> {
         let refuse = |problem: String| bad(text!(FieldVolume), problem);
@@ -48,12 +55,7 @@ impl ClusterState {
         if self.is_shared(volume.id) {
             return refuse(text!(SharedVolumeKeepsAddress, name));
         }
-        let uses = |vm: &Vm| {
-            let arriving = self.active_migration(vm.id).into_iter();
-            let mut disks = vm.reserved_disks().chain(arriving.flat_map(|it| &it.disks));
-            disks.any(|disk| disk.volume == volume.id)
-                || self.filled_from(vm).any(|it| it.id == volume.id)
-        };
+        let uses = |vm: &Vm| self.uses_volume(vm, volume.id);
         let former = (self.scheduling.former_owners.keys()).filter_map(|vm| self.vms.get(vm));
         let former = former.filter_map(|vm| Some((self.former_node(vm)?, vm)));
         if let Some((host, vm)) = self.lost_writers().chain(former).find(|(_, vm)| uses(vm)) {

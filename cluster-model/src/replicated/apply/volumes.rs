@@ -2,7 +2,9 @@
 
 use super::migrations::is_ticket;
 use super::{Applied, Entry, name_taken};
+use crate::feature_levels::FILE_RECORDS;
 use crate::ids::{NodeId, VolumeId};
+use crate::replicated::event::AlertKind;
 use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
@@ -44,6 +46,17 @@ pub(super) fn check_limits(volume: &Volume) -> Result<(), Rejection> {
 }
 
 impl ClusterState {
+    /// Whether no node reaches a volume.
+    pub(super) fn is_unreachable(&self, volume: VolumeId) -> bool {
+        self.alerts
+            .iter()
+            .any(|it| it.kind == AlertKind::VolumeSilent(volume))
+            || self
+                .volumes
+                .get(&volume)
+                .is_some_and(|it| it.is_orphan(self))
+    }
+
     /// Reattaches a volume whose nodes were all removed, keeping its disks.
     fn attach_again(&mut self, entry: &mut Entry<'_>, id: VolumeId, found: Volume) -> Applied {
         if let Some(known) = self.volumes.get_mut(&id) {
@@ -187,7 +200,8 @@ impl ClusterState {
         };
         let name = known.name.clone();
         let images = self.images.iter();
-        let images = images.filter(|(_, image)| image.volume == volume);
+        let images =
+            images.filter(|(name, image)| image.volume == volume && !self.serves_only_trash(name));
         let images = images.map(|(name, image)| {
             let users = image
                 .is_retired(name)
@@ -215,6 +229,20 @@ impl ClusterState {
             });
         }
         self.check_not_lent(volume)?;
+        // Nothing would keep the file's image from being deleted.
+        let mut kept = self
+            .leftovers
+            .values()
+            .filter(|it| it.volume == volume && it.keep && it.trash.is_none());
+        if let Some(file) = kept.find(|it| self.level >= FILE_RECORDS && it.backing.is_some())
+            && !self.is_unreachable(volume)
+        {
+            return super::specs::bad(
+                text!(FieldVolume),
+                text!(KeptFileNeedsImage, path = file.path, volume = name),
+            );
+        }
+        self.forget_images_on(volume);
         self.volumes.remove(&volume);
         self.luns.remove(&volume);
         self.accounts.remove(&volume);

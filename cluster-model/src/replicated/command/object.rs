@@ -50,6 +50,7 @@ impl Command {
             Command::RemoveVolume { volume }
             | Command::CertifyVolume { volume, .. }
             | Command::RelocateVolume { volume, .. }
+            | Command::Volume { volume, .. }
             | Command::SetAccount { volume, .. }
             | Command::SignedIn { volume, .. }
             | Command::Redirect { volume, .. } => named_volume(state, *volume),

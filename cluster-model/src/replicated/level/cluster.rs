@@ -38,6 +38,8 @@ levels! {
         cpu_baseline_amd = CPU_BASELINES,
         allow_emulation = QEMU_CHANGES,
         trash_retention_s = TRASH,
+        full_copies = FILE_RECORDS,
+        skip_space_check = FILE_RECORDS,
         storage_leases = STORAGE_LEASES,
         isolation_response = STORAGE_LEASES,
         isolation_delay_s = STORAGE_LEASES,

@@ -5,9 +5,11 @@ use crate::feature_levels::*;
 use crate::replicated::audit::{Activity, ActivityReport};
 use crate::replicated::command::{
     Command, ConditionalCommand, FoundFile, LunStep, PreparationStep, ReleaseReason, TrashCommand,
+    VolumeChange,
 };
 use crate::replicated::state::{
-    Account, Comparison, DiskChanges, LunFileId, Mail, MailSecurity, SignInMethod, VolumeKind,
+    Account, Comparison, DiskChanges, ImageFault, LunFileId, Mail, MailSecurity, SignInMethod,
+    VolumeKind,
 };
 
 levels! {
@@ -44,6 +46,7 @@ levels! {
         DeleteVm { vm, keep_disks } = FIRST,
         LeaveFile { volume, path, size_bytes, token, keep } = FIRST,
         Trash(command) = TRASH,
+        Volume { volume, change } = FILE_RECORDS,
         SignIn(command) = SIGN_IN,
         Lun { volume, node, key, step } = LUNS,
         SetAccount { volume, account } = STORAGE_ACCOUNTS,
@@ -103,7 +106,15 @@ levels! {
     }
     struct ActivityReport = AUDIT_DETAILS { activity, person, at_ms, repeats }
     struct Activity = AUDIT_DETAILS { actor, token, from, method, object, reason, refused }
-    struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed }
+    struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed, backings = FILE_RECORDS }
+    enum VolumeChange {
+        SetNodes { nodes } = FILE_RECORDS,
+        AdoptImage { name, kind, path, size_bytes, token, checksum } = FILE_RECORDS,
+        ImageChecked { token, fault } = FILE_RECORDS,
+        ForgetMap { disk } = FILE_RECORDS,
+        RecoverVm { vm, snapshots, reverts_to, revert_begun, resumes_from } = FILE_RECORDS,
+    }
+    enum ImageFault { Missing = FILE_RECORDS, Damaged = FILE_RECORDS }
     struct DiskChanges = COMPARED_RECORDS { added, removed }
     enum PreparationStep {
         Request = PREPARED_DISKS,

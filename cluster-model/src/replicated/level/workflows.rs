@@ -140,7 +140,7 @@ levels! {
         verify_every_s = SCHEDULED_VERIFICATION,
     }
     struct SnapshotScheduleSpec = TEMPLATES { vms, tags, every_s, offset_s, retention }
-    enum ImageSource { Disk { vm, snapshot, disk } = TEMPLATES, Url { url, checksum } = TEMPLATES }
+    enum ImageSource { Disk { vm, snapshot, disk } = TEMPLATES, Url { url, checksum } = TEMPLATES, Moved = FILE_RECORDS }
     enum Ending {
         Succeeded(text) = OPERATIONS,
         Failed(failure) = OPERATIONS,

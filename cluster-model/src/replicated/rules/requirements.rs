@@ -253,6 +253,7 @@ mod tests {
             through: node,
             at_ms: 0,
             content: Some(hash("cd")),
+            fault: None,
         };
         let (mut vm, mut state) = (world.vm(id).clone(), world.state.clone());
         state.images.insert(name("cd"), image);

@@ -325,6 +325,21 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Keep deleted disks for",
         hint: "A volume that is almost full deletes them earlier.",
     }
+    full_copies in Recovery(6) {
+        meaning: "Whether a disk gets a full copy of its image before its VM starts, unless it is linked.",
+        details: "Otherwise a QEMU guest starts at once, and its disk file is incomplete until it is filled. An upgrade \
+                  turns this on in a cluster without a trash.",
+        allowed: Allowed::Boolean,
+        title: "Copy images before the start",
+        hint: "New VMs start later, but their disk files are always complete.",
+    }
+    skip_space_check in Recovery(7) {
+        meaning: "Whether copies may use the free space that is reserved for guests and for the trash.",
+        details: "Turn it on for an urgent restore, or for storage that compresses or deduplicates.",
+        allowed: Allowed::Boolean,
+        title: "Skip the space check",
+        hint: "A copy can then empty the trash, and pause guests on a full volume.",
+    }
     cpu_baseline_intel in Placement(1) {
         meaning: "The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`.",
         details: "`auto` selects the features that the hosts share. A change applies at each VM's next start; see `clusterctl cpu`.",

@@ -23,6 +23,8 @@ const UNIT_BYTES: u64 = 64 << 10;
 const DIGEST_DIGITS: usize = 16;
 
 const MAP_SUFFIX: &str = ".fill";
+/// With a digest, this stands for the name of an image that the cluster does not have.
+const UNKNOWN_IMAGE: &str = "sha256-";
 
 /// The image that holds the missing blocks of a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +50,31 @@ impl Backing {
         })
     }
 
+    /// Describes an image that is known only by its digest, and perhaps by its size.
+    pub(crate) fn unknown(digest: &str, image_bytes: u64) -> Option<Backing> {
+        let image = Name::new(format!("{UNKNOWN_IMAGE}{digest}")).ok()?;
+        Some(Backing {
+            image,
+            image_bytes,
+            digest: digest.to_owned(),
+            linked: true,
+        })
+    }
+
+    /// Whether the name is reserved for [`Backing::unknown`].
+    pub(crate) fn reserves(name: &Name) -> bool {
+        name.as_str()
+            .strip_prefix(UNKNOWN_IMAGE)
+            .is_some_and(|rest| rest.len() == DIGEST_DIGITS)
+    }
+
+    /// Whether the image of `other` can serve this disk.
+    pub(crate) fn accepts(&self, other: &Backing) -> bool {
+        self.digest == other.digest && [0, other.image_bytes].contains(&self.image_bytes)
+    }
+
     /// Names the map of the disk file `path`.
-    pub(crate) fn map_path(&self, path: &str) -> String {
+    pub fn map_path(&self, path: &str) -> String {
         format!("{path}.{}{MAP_SUFFIX}", self.digest)
     }
 

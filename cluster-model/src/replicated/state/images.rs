@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::qemu_config::is_default;
+use crate::ids::Name;
 use crate::ids::{NodeId, Token, VolumeId};
 use crate::replicated::trust::Sha256;
 
@@ -35,6 +36,36 @@ pub struct Image {
     pub at_ms: u64,
     /// The checksum; `None` during the import.
     pub content: Option<Sha256>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<ImageFault>,
+}
+
+/// The reason that an image must be imported again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImageFault {
+    /// Its volume does not list the file.
+    Missing,
+    /// The file failed a verification.
+    Damaged,
+}
+
+impl ImageFault {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ImageFault::Missing => "missing",
+            ImageFault::Damaged => "damaged",
+        }
+    }
+}
+
+/// Returns `NAME` if the file is called `image-NAME-TOKEN.raw`, as images are.
+pub fn image_name_of(path: &str) -> Option<Name> {
+    let (name, token) = path
+        .strip_prefix("image-")?
+        .strip_suffix(".raw")?
+        .rsplit_once("-t")?;
+    token.parse::<u32>().ok().and(Name::new(name).ok())
 }
 
 /// A change of an image.

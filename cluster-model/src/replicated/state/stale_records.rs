@@ -44,12 +44,16 @@ impl DiskChanges {
 pub struct Comparison {
     /// The last entry that the node had applied before it read the volume.
     pub(crate) as_of: LogIndex,
-    /// The disk files that exist although their records say otherwise, and the backed files and block maps that exist.
+    /// The disk files that exist although their records say otherwise, the backed files that exist, and the block
+    /// maps that those still need.
     pub(crate) created: BTreeSet<String>,
     pub(crate) changed: BTreeMap<VmId, DiskChanges>,
     /// The VMs with unknown tokens whose files on this volume have not been claimed since the recovered state.
     #[serde(default)]
     pub(crate) unclaimed: BTreeSet<VmId>,
+    /// The files that need another image than their records say, because a lost log has reused their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) backings: BTreeMap<String, super::Backing>,
 }
 
 /// The contents of a volume, as a node has read them.

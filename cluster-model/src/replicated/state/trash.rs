@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Image;
 use super::fencing::Unfenced;
 use super::qemu_config::is_default;
 use super::{ClusterState, Definition, LEFTOVERS_MAX, Leftover};
+use crate::ids::Name;
 use crate::ids::{LogIndex, VmId, VolumeId};
 
 /// Beyond this number of files, the oldest are deleted early. A full list of leftovers would block every deletion.
@@ -53,6 +55,8 @@ pub enum TrashOrigin {
     MovedDisk { vm: VmId },
     /// A file that belonged to no VM.
     DeletedFile,
+    /// A deleted image, with the name that it had.
+    DeletedImage { name: Name, image: Image },
 }
 
 impl Trashed {
@@ -68,7 +72,31 @@ impl Trashed {
     }
 }
 
+impl Leftover {
+    /// The record of the file's deletion, while that can be undone.
+    pub fn deletion(&self) -> Option<&Trashed> {
+        self.trash
+            .as_deref()
+            .or(self.retained.as_deref().filter(|_| self.keep))
+    }
+
+    /// The image that this file was, with its name.
+    pub(crate) fn deleted_image(&self) -> Option<(&Name, &Image)> {
+        match &self.deletion()?.origin {
+            TrashOrigin::DeletedImage { name, image } => Some((name, image)),
+            _ => None,
+        }
+    }
+}
+
 impl ClusterState {
+    /// Lists the files whose deletion can be undone: those in the trash, and those that were retained from it.
+    pub fn deletions(&self) -> impl Iterator<Item = (&Leftover, &Trashed)> {
+        self.leftovers
+            .values()
+            .filter_map(|file| Some((file, file.deletion()?)))
+    }
+
     /// Lists the files in the trash of all volumes.
     pub fn trash(&self) -> impl Iterator<Item = (&Leftover, &Trashed)> {
         let files = self.leftovers.values();

@@ -72,7 +72,21 @@ messages! {
     LinkNeedsReach(source, volume) "the image is on {source}, which not every node of {volume} reaches"
     LinkNeedsMapName(map) "the name of its block map, {map}, is too long or in use"
     AdoptedDiskNeedsImage(path, digest)
-        "{path} is incomplete without the image whose checksum begins with {digest}; import that image first"
+        "{path} is incomplete without the image whose checksum begins with {digest}; import that image, or scan its volume: clusterctl cluster recover --scan VOLUME"
+    ImageNeedsRepair(name, fault, path)
+        "the file {path} of image {name} is {fault}; import the same contents again: clusterctl image import FILE --name {name}"
+    ImageDiffers(name)
+        "the data differs from that of image {name}, which is unchanged; import its original source, or choose another name"
+    ImageAlreadyThere(name, volume) "image {name} is already on {volume}"
+    ImageIsOpen(name, vm) "{vm} is reading image {name}; stop or unlink that VM, or eject the CD"
+    ImageOutOfReach(name, vm, node, volume)
+        "{vm} needs image {name}, and can run on {node}, which does not reach {volume}; choose another volume"
+    FileWasImage(path, volume) "{path} is a deleted image; to restore it: clusterctl volume retain {volume} {path}"
+    KeptFileNeedsImage(path, volume)
+        "the kept file {path} is incomplete without its image; attach it to a VM and run `clusterctl vm unlink`, or delete it: clusterctl volume delete-file {volume} {path}"
+    NodeUsesVolume(node, name, vm)
+        "{node} may be using {name} for {vm}; migrate or stop that VM, or wait until its disks are prepared"
+    VolumeNodesSet(name, nodes) "{name} is now attached to {nodes}"
     FileIsBlockMap(path, disk) "{path} is the block map of {disk}, and is deleted with that disk"
     ImageBacksDisks(name, users) "image {name} holds data of linked disks; first {users}"
     BackedVm(vm) "unlink or delete VM {vm} (clusterctl vm unlink {vm})"

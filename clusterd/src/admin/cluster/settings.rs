@@ -96,6 +96,8 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.cpu_baseline_amd = Some(stored.cpu_baseline_amd.to_string());
     settings.allow_emulation = Some(stored.allow_emulation);
     settings.trash_retention_s = Some(stored.trash_retention_s);
+    settings.full_copies = Some(stored.full_copies);
+    settings.skip_space_check = Some(stored.skip_space_check);
     settings.storage_leases = Some(stored.storage_leases);
     settings
         .isolation_response

@@ -251,30 +251,30 @@ impl OperationsService {
             disks,
             desired: desired(request.start),
         };
+        let freed = self
+            .admin
+            .free_names(&change, &definition_of(existing, &target), request.dry_run)
+            .await?;
+        reply.purged = freed.iter().flat_map(|(names, _)| names).cloned().collect();
         let mut changes_definition = true;
         if let Some(vm) = existing {
             self.admin
                 .adapt_to_monitor((&state, vm), &mut target.spec, &target.disks)
                 .await?;
             let next = LogIndex(state.applied.0 + 1);
-            let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
+            let before = freed.as_ref().map_or(&*state, |(_, freed)| freed);
+            let after = before.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
             let after = after.map_err(|why| redefinition_rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
             if after.hotplug.added != vm.hotplug.added {
-                let command = Command::DefineVm {
-                    vm: vm.id,
-                    expects: vm.defined,
-                    name: name.clone(),
-                    spec: target.spec.clone(),
-                    disks: target.disks.clone(),
-                };
+                let command = definition_of(existing, &target);
                 self.admin.admit_definition(&change, &command).await?;
             }
             reply.after = Some(views::vm(&state, &Default::default(), &after));
         } else {
             self.check_creation(&change, &state, &target).await?;
         }
-        if !changes_definition && sizes.is_empty() {
+        if (!changes_definition && sizes.is_empty()) || (request.dry_run && freed.is_some()) {
             return Ok(reply);
         }
         let task = Task::Apply {
@@ -315,12 +315,7 @@ impl OperationsService {
         state: &ClusterState,
         target: &NewVm,
     ) -> Result<(), Status> {
-        let command = Command::CreateVm {
-            name: target.name.clone(),
-            spec: target.spec.clone(),
-            disks: target.disks.clone(),
-            desired: target.desired,
-        };
+        let command = definition_of(None, target);
         state
             .may_write(&command)
             .map_err(|why| rejected(state, &why))?;
@@ -388,6 +383,31 @@ impl OperationsService {
             }
         }
         Ok(())
+    }
+}
+
+/// The command that creates the VM, or redefines the existing one.
+fn definition_of(existing: Option<&Vm>, target: &NewVm) -> Command {
+    let NewVm {
+        name,
+        spec,
+        disks,
+        desired,
+    } = target.clone();
+    match existing {
+        Some(vm) => Command::DefineVm {
+            vm: vm.id,
+            expects: vm.defined,
+            name,
+            spec,
+            disks,
+        },
+        None => Command::CreateVm {
+            name,
+            spec,
+            disks,
+            desired,
+        },
     }
 }
 

@@ -1,6 +1,7 @@
 //! Starts clones, imports, moves of stopped VMs, and shutdowns.
 
 use cluster_model::operations::{NewVm, OperationCommand, Task};
+use cluster_model::storage::space::Demand;
 use cluster_model::{ClusterState, Command, Desired, Envelope, LogIndex, Name, RequestId};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
@@ -13,6 +14,7 @@ use super::{OperationsService, spec_of};
 use crate::admin::Principal;
 use crate::admin::access::teams;
 use crate::admin::error::{invalid, rejected};
+use crate::admin::service::ChangeRequest;
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
 use crate::admin::vm::{spec, validation};
 
@@ -52,6 +54,41 @@ impl OperationsService {
             disks,
             desired: desired(start),
         })
+    }
+
+    /// Checks the space for data from a client or a backup, unless the request continues or replaces an upload.
+    pub(super) async fn check_incoming(
+        &self,
+        change: &ChangeRequest<'_>,
+        task: &Task,
+        data_bytes: &[u64],
+        client_key: &str,
+    ) -> Result<(), Status> {
+        let state = self.admin.state();
+        if state
+            .open_operations()
+            .any(|it| it.client_key.as_deref() == Some(client_key))
+        {
+            return Ok(());
+        }
+        let volumes: Vec<_> = match task {
+            Task::ImportImage { volume, .. } => vec![*volume],
+            _ => task
+                .target()
+                .into_iter()
+                .flat_map(|it| &it.disks)
+                .filter_map(|disk| Some(state.volume_named(&disk.volume)?.id))
+                .collect(),
+        };
+        let demand = |(number, volume): (usize, _)| Demand {
+            volume,
+            sources: Vec::new(),
+            bytes_max: data_bytes.get(number).copied().unwrap_or(0),
+        };
+        let demands = volumes.into_iter().enumerate().map(demand).collect();
+        self.admin
+            .check_space(change, demands, task.vm().is_some())
+            .await
     }
 
     pub(super) async fn vm_clone(
@@ -114,6 +151,8 @@ impl OperationsService {
         };
         self.check_creation(&change, &state, &target).await?;
         let task = Task::ImportVm { target };
+        self.check_incoming(&change, &task, &request.data_bytes, &request.client_key)
+            .await?;
         self.start_or_resume(&change, task, &request.client_key, false)
             .await
     }
@@ -130,6 +169,8 @@ impl OperationsService {
             volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
             size_bytes: request.size_bytes,
         };
+        self.check_incoming(&change, &task, &[request.data_bytes], &request.client_key)
+            .await?;
         self.start_or_resume(&change, task, &request.client_key, true)
             .await
     }

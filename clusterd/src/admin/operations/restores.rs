@@ -66,12 +66,23 @@ impl OperationsService {
         options.key = key
             .map(|key| self.seal_key(&key).map(Box::new))
             .transpose()?;
+        // The files of a chain may overlap, so only the largest is sure to be needed.
+        let largest = |disk: &vm_backup::DiskBackup| {
+            disk.bases
+                .iter()
+                .filter_map(|it| it.file_bytes)
+                .fold(disk.copied_bytes, u64::max)
+                .min(disk.size_bytes)
+        };
+        let data_bytes: Vec<u64> = manifest.disks.iter().map(largest).collect();
         let task = Task::Restore {
             backup: manifest.name,
             from,
             target,
             options,
         };
+        self.check_incoming(&change, &task, &data_bytes, &request.client_key)
+            .await?;
         let operation = self
             .start_or_resume(&change, task, &request.client_key, true)
             .await?;

@@ -78,6 +78,9 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
             format!("import image {subject} to {}", state.volume_label(*volume))
         }
         Task::Fill { .. } => format!("fill the disks of {subject} from their images"),
+        Task::CreateImage { volume, .. } if operation.task.moved_image().is_some() => {
+            format!("move image {subject} to {}", state.volume_label(*volume))
+        }
         Task::CreateImage { source, .. } => match (operation.task.vm(), source.shown_url()) {
             (Some(vm), _) => format!("make image {subject} from {}", state.vm_label(vm)),
             (None, url) => format!("download image {subject} from {}", url.unwrap_or_default()),

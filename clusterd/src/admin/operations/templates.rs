@@ -4,8 +4,9 @@ use cluster_model::operations::{ImageSource, Task};
 use cluster_model::{Command, ImageKind, SnapshotChange};
 use proto::admin::templates_server::{Templates, TemplatesServer};
 use proto::admin::{
-    Done, ImageCreateRequest, ImageDownloadRequest, OperationView, SnapshotDescribeRequest,
-    SnapshotScheduleListReply, SnapshotScheduleListRequest, SnapshotScheduleSetRequest, VmReply,
+    Done, ImageCreateRequest, ImageDownloadRequest, ImageMoveRequest, OperationView,
+    SnapshotDescribeRequest, SnapshotScheduleListReply, SnapshotScheduleListRequest,
+    SnapshotScheduleSetRequest, VmReply,
 };
 use tonic::Status;
 
@@ -33,6 +34,7 @@ grpc_service! {
     unary {
         image_create(ImageCreateRequest) -> OperationView;
         image_download(ImageDownloadRequest) -> OperationView;
+        image_move(ImageMoveRequest) -> OperationView;
         snapshot_describe(SnapshotDescribeRequest) -> VmReply;
         snapshot_schedule_set(SnapshotScheduleSetRequest) -> Done;
         snapshot_schedule_list(SnapshotScheduleListRequest) -> SnapshotScheduleListReply;
@@ -113,6 +115,26 @@ impl TemplatesService {
             kind: request.kind().into(),
             volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
             source: ImageSource::Url { url, checksum },
+        };
+        self.operations.start(&change, task).await
+    }
+
+    async fn image_move(
+        &self,
+        principal: &Principal,
+        request: ImageMoveRequest,
+    ) -> Result<OperationView, Status> {
+        let change = parse_change(principal, request.change)?;
+        let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
+        let task = Task::CreateImage {
+            kind: state
+                .images
+                .get(&name)
+                .map(|it| it.kind)
+                .unwrap_or_default(),
+            name,
+            volume: volume_named(&state, &request.volume)?.id,
+            source: ImageSource::Moved,
         };
         self.operations.start(&change, task).await
     }

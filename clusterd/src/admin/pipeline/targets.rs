@@ -135,7 +135,7 @@ targets! {
     NodeHistoryRequest => |it| Target::Shared("node", &it.name);
     VolumeHistoryRequest => |it| Target::Shared("volume", &it.name);
     MailGetRequest, MailSetRequest, MailTestRequest => |_| Target::None;
-    ImageCreateRequest, ImageDownloadRequest => |it| Target::Shared("image", &it.name);
+    ImageCreateRequest, ImageDownloadRequest, ImageMoveRequest => |it| Target::Shared("image", &it.name);
     SnapshotDescribeRequest => |it| Target::Vm(&it.vm);
     SnapshotScheduleSetRequest => |it| Target::Shared("snapshot-schedule", &it.name);
     SnapshotScheduleListRequest => |_| Target::None;

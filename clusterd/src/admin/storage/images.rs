@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_model::replicated::command::VolumeChange;
+use cluster_model::replicated::state::ImageFault;
 use cluster_model::{
     ClusterState, Command, Image, ImageChange, Liveness, Name, NodeId, Outcome, Volume,
 };
@@ -40,6 +42,7 @@ fn view(state: &ClusterState, name: &Name, image: &Image) -> ImageView {
         path: image.path.clone(),
         size_bytes: image.size_bytes,
         at_ms: image.at_ms,
+        fault: image.fault.map_or("", ImageFault::as_str).to_owned(),
         kind: proto::admin::ImageKind::from(image.kind).into(),
         sha256: image.content.map(|sum| sum.to_string()).unwrap_or_default(),
     }
@@ -96,9 +99,20 @@ impl AdminService {
         request: ImageDeleteRequest,
     ) -> Result<Done, Status> {
         let change = parse_change(principal, request.change)?;
+        let (state, name) = (self.cluster_state()?, name(&request.name)?);
+        if let Some(image) = state
+            .images
+            .get(&name)
+            .filter(|it| it.fault != Some(ImageFault::Missing))
+            && let Some(checksum) = image.content
+            && self.answered(&change)?.is_none()
+        {
+            self.check_no_disk_needs(principal, &state, &image.path, checksum)
+                .await?;
+        }
         let command = Command::Image {
-            name: name(&request.name)?,
-            change: self.cluster_state()?.image_deletion(),
+            name,
+            change: state.image_deletion(),
         };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
@@ -305,7 +319,8 @@ impl AdminService {
             let answers = AdminClient::new(channel).image_verify(handed).await?;
             return Ok(Box::pin(answers.into_inner()));
         }
-        let broker = self.backend.broker()?;
+        self.look_for_image(principal, &name).await;
+        let (broker, service) = (self.backend.broker()?, self.clone());
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
         host_util::spawn(async move {
             // The checksum does not cover zeroes at the end.
@@ -319,6 +334,20 @@ impl AdminService {
                 () = progress.closed() => return,
             };
             let is_whole = stored_bytes.load(Ordering::Relaxed) >= image.size_bytes;
+            if let Ok(found) = &read {
+                let fault = (*found != brought || !is_whole).then_some(ImageFault::Damaged);
+                if fault != image.fault {
+                    service
+                        .report(Command::Volume {
+                            volume: image.volume,
+                            change: VolumeChange::ImageChecked {
+                                token: image.token,
+                                fault,
+                            },
+                        })
+                        .await;
+                }
+            }
             let verdict = match read {
                 Ok(found) if found == brought && is_whole => Ok(ImageProgress {
                     bytes: image.size_bytes,
@@ -327,7 +356,9 @@ impl AdminService {
                 Ok(_) => Err(status(
                     Code::DataLoss,
                     "E-DAMAGED",
-                    format!("{name} no longer matches its checksum; delete it and import it again"),
+                    format!(
+                        "{name} no longer matches its checksum; import the same contents again: clusterctl image import FILE --name {name}"
+                    ),
                 )),
                 Err(error) => Err(status(Code::Unavailable, "E-STORAGE", error.to_string())),
             };

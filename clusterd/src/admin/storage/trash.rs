@@ -17,7 +17,7 @@ use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, volume_named};
 
 /// Limits the delay that an unresponsive volume adds to a restore.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl AdminService {
     /// The trash has a limit on its files, so the reply needs no pages.
@@ -44,6 +44,7 @@ impl AdminService {
                 TrashOrigin::DeletedVm { .. } => "vm-deleted",
                 TrashOrigin::MovedDisk { .. } => "disk-moved",
                 TrashOrigin::DeletedFile => "file-deleted",
+                TrashOrigin::DeletedImage { .. } => "image-deleted",
             }
             .into(),
             deletion: trashed.deletion.0,
@@ -104,7 +105,7 @@ impl AdminService {
     }
 
     /// Lists a volume's disk files through a node that reaches it.
-    async fn file_names(
+    pub(super) async fn file_names(
         &self,
         principal: &Principal,
         state: &ClusterState,
@@ -120,6 +121,7 @@ impl AdminService {
                 name: volume.name.to_string(),
                 page: Some(page.clone()),
                 definitions: false,
+                ..Default::default()
             };
             let request = forwarded(principal, request);
             let reply = client.volume_files(request).await?.into_inner();
@@ -163,6 +165,9 @@ fn restored_in_place<'s>(state: &'s ClusterState, file: &Leftover) -> Option<&'s
 }
 
 fn vm_name<'s>(state: &'s ClusterState, file: &'s Leftover) -> &'s str {
+    if let Some(TrashOrigin::DeletedImage { name, .. }) = file.deletion().map(|it| &it.origin) {
+        return name.as_str();
+    }
     restored_in_place(state, file).map_or(file.of.as_str(), |vm| vm.name.as_str())
 }
 
@@ -182,7 +187,7 @@ fn restoration(
         });
     }
     let vm = name(&request.vm)?;
-    let disks = state.trash().filter(|(file, trashed)| {
+    let disks = state.deletions().filter(|(file, trashed)| {
         matches!(trashed.origin, TrashOrigin::DeletedVm { .. })
             && vm_name(state, file) == vm.as_str()
             && [0, trashed.deletion.0].contains(&request.deletion)
@@ -218,7 +223,7 @@ fn restored_files<'s>(state: &'s ClusterState, command: &TrashCommand) -> Vec<&'
         }
         TrashCommand::RestoreVm { deletion, .. } => {
             let disks = state
-                .trash()
+                .deletions()
                 .find_map(|(_, trashed)| match &trashed.origin {
                     TrashOrigin::DeletedVm { definition, .. } if trashed.deletion == *deletion => {
                         Some(&definition.disks)

@@ -3,9 +3,13 @@
 mod address;
 mod block_maps;
 mod definition_files;
+mod found_files;
 mod luns;
 pub(in crate::admin) mod maintenance;
+mod nodes;
 mod probe;
+pub(in crate::admin) mod record_writer;
+mod stored_snapshots;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -341,6 +345,9 @@ impl AdminService {
     ) -> Result<VolumeFilesReply, Status> {
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.name)?;
+        if request.measure {
+            return self.measure_here(&state, volume, &request.paths).await;
+        }
         if let Some(mut other) = self.node_for_volume(&state, volume)? {
             let reply = other.volume_files(forwarded(principal, request)).await?;
             return Ok(reply.into_inner());
@@ -395,6 +402,7 @@ impl AdminService {
             .await
             .map_err(failed)?;
         let unattached = definition_files::unattached(state, volume, &stored, &files);
+        let described = self.described_files(state, volume, &files).await?;
         let own = definition_files::wanted(state, volume);
         stored.retain(|name, stored| {
             !own.contains_key(name) && stored.is_needed(state, volume, &files)
@@ -423,6 +431,7 @@ impl AdminService {
             definitions,
             other_owners: other_owners.into_iter().collect(),
             unattached,
+            ..described
         })
     }
 
@@ -442,6 +451,21 @@ impl AdminService {
             return Ok(other.volume_file_leave(request).await?.into_inner());
         }
         let disks = self.disks_on(&state, volume).await?;
+        if let Some(found) = self
+            .change_for_record(principal, (&state, volume), &request, &disks)
+            .await?
+        {
+            let (index, _) = self
+                .propose(
+                    &change,
+                    Command::Volume {
+                        volume: volume.id,
+                        change: found,
+                    },
+                )
+                .await?;
+            return Ok(Done { log_index: index.0 });
+        }
         // A recovered state may list a file that has been deleted since, and whose name stays reserved.
         let recorded = state
             .leftovers

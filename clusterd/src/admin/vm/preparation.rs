@@ -6,6 +6,7 @@ use cluster_model::{Command, PreparationStatus, PreparationStep, VmId};
 use proto::admin::{VmPrepareRequest, VmReply};
 use tonic::Status;
 
+use crate::admin::error::status;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change, vm_named};
 
@@ -24,7 +25,18 @@ impl AdminService {
             let step = PreparationStep::Request;
             self.propose(&change, Command::Prepare { vm, step }).await?;
         }
-        self.prepared_reply(vm).await
+        let (reply, state) = (self.prepared_reply(vm).await?, self.state());
+        if let Some(vm) = state.vms.get(&vm)
+            && vm.unfilled_disks().next().is_some()
+            && state.preparation_status(vm).is_none()
+        {
+            let message = format!(
+                "a disk of {0} still lacks data from its image; to complete it: clusterctl vm unlink {0}",
+                vm.name
+            );
+            return Err(status(tonic::Code::FailedPrecondition, "E-FAILED", message));
+        }
+        Ok(reply)
     }
 
     /// Returns a VM after its preparation has ended. The view tells a client whether it must wait longer.

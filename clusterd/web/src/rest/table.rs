@@ -182,7 +182,7 @@ pub fn routes() -> Vec<Route> {
         post("/v1/volumes/{volume:name}/check", "VolumeCheck"),
         post("/v1/volumes/{volume}/share", "VolumeShare"),
         post("/v1/volumes/{volume}/take-over", "RemoteTakeOver"),
-        get("/v1/volumes/{volume:name}/files", "VolumeFiles"),
+        get("/v1/volumes/{volume:name}/files", "VolumeFiles").omits("measure").omits("paths"),
         post("/v1/volumes/{volume}/files/leave", "VolumeFileLeave"),
         get("/v1/trash", "TrashList"),
         post("/v1/trash/restore", "TrashRestore"),
@@ -197,6 +197,7 @@ pub fn routes() -> Vec<Route> {
         delete("/v1/images/{image:name}", "ImageDelete"),
         post("/v1/images/{image:name}/from-vm", "ImageCreate"),
         post("/v1/images/{image:name}/download", "ImageDownload"),
+        post("/v1/images/{image:name}/move", "ImageMove"),
         post("/v1/images/{image:name}/verify", "ImageVerify").replies(Last),
 
         get("/v1/networks", "NetworkList"),

@@ -59,6 +59,7 @@ pub(super) async fn run(
         spec: Some(spec),
         start,
         client_key: operations::client_key(&vm.name),
+        data_bytes: DiskSource::data_bytes(&disks, connection, volume).await?,
     };
     let started = connection.operations.vm_import(request).await?.into_inner();
     // Slow storage may accept no data for longer than the timeout.

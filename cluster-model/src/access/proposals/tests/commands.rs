@@ -368,6 +368,12 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         image(ImageChange::Leave { token, keep: true }),
         image(ImageChange::Delete),
         image(ImageChange::Retire),
+        Command::Volume {
+            volume,
+            change: crate::replicated::command::VolumeChange::SetNodes {
+                nodes: Default::default(),
+            },
+        },
         Command::Lun {
             volume: VolumeId(3),
             node,

@@ -83,6 +83,7 @@ impl Subject {
             Command::AddVolume { .. } => Subject::Volume(VolumeId(index.0)),
             Command::CertifyVolume { volume, .. }
             | Command::RelocateVolume { volume, .. }
+            | Command::Volume { volume, .. }
             | Command::SetAccount { volume, .. }
             | Command::RemoveVolume { volume } => Subject::Volume(*volume),
             Command::SetNetwork { name, .. } => Subject::Network(name.clone()),

@@ -5,14 +5,24 @@
 
 use super::{bad, unknown};
 use crate::feature_levels::BACKED_DISKS;
+use crate::feature_levels::FILE_RECORDS;
 use crate::ids::Name;
+use crate::ids::VolumeId;
 use crate::replicated::apply::{Applied, Entry};
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::{Backing, image_name_of};
 use crate::replicated::state::{ClusterState, Image, ImageChange, ImageKind};
 
 const PREFIX: &str = "deleted-";
 
 impl Image {
+    /// The name that the image had before it was retired.
+    pub(crate) fn original_name(&self, name: &Name) -> Name {
+        image_name_of(&self.path)
+            .filter(|_| self.is_retired(name))
+            .unwrap_or_else(|| name.clone())
+    }
+
     /// Whether the image was deleted, and remains only for unfilled disks. Every other image's file has the image's name.
     pub fn is_retired(&self, name: &Name) -> bool {
         name.as_str().starts_with(PREFIX) && !self.path.starts_with(&format!("image-{name}-"))
@@ -54,18 +64,48 @@ impl ClusterState {
     }
 
     fn rename_backings(&mut self, old: &Name, new: &Name) {
+        self.change_backings(|backing| {
+            if backing.image == *old {
+                backing.image = new.clone();
+            }
+        });
+    }
+
+    pub(super) fn change_backings(&mut self, change: impl Fn(&mut Backing)) {
         let of_vms = self.vms.values_mut().flat_map(|vm| {
             let pending = vm.pending.iter_mut().flat_map(|it| &mut it.disks);
             let disks = vm.disks.iter_mut().chain(pending);
             let moved = vm.left_behind.iter_mut().map(|file| &mut file.backing);
             disks.map(|disk| &mut disk.backing).chain(moved)
         });
-        for backing in of_vms.flatten().filter(|it| it.image == *old) {
-            backing.image = new.clone();
-        }
         let of_files = self.leftovers.values_mut().map(|file| &mut file.backing);
-        for backing in of_files.flatten().filter(|it| it.image == *old) {
-            backing.image = new.clone();
+        of_vms.chain(of_files).flatten().for_each(|it| change(it));
+    }
+
+    /// Whether an image is retired, and only files in the trash read it.
+    pub(in crate::replicated::apply) fn serves_only_trash(&self, name: &Name) -> bool {
+        if self.level < FILE_RECORDS || !self.images[name].is_retired(name) {
+            return false;
+        }
+        let mut emptied = self.clone();
+        emptied.leftovers.retain(|_, file| file.trash.is_none());
+        emptied.image_users(name, |_| true).is_none()
+    }
+
+    /// Forgets the images on a removed volume. The disks that read them wait for an image with the same contents.
+    pub(in crate::replicated::apply) fn forget_images_on(&mut self, volume: VolumeId) {
+        for (name, image) in self
+            .images
+            .clone()
+            .iter()
+            .filter(|(_, it)| it.volume == volume)
+        {
+            self.images.remove(name);
+            if let Some(unknown) =
+                Backing::of(name, image, false).and_then(|it| Backing::unknown(&it.digest, 0))
+            {
+                self.rename_backings(name, &unknown.image);
+            }
         }
     }
 

@@ -62,7 +62,11 @@ impl ClusterState {
                 else {
                     return refuse(text!(ImageLacksChecksum));
                 };
-                self.check_new_image((name, *kind), *volume, file.size_bytes, None)?;
+                if operation.task.moved_image().is_some() {
+                    self.check_image_move(name, *volume)?;
+                } else {
+                    self.check_import((name, *kind), *volume, file.size_bytes)?;
+                }
                 let image = Image {
                     kind: *kind,
                     volume: *volume,
@@ -71,10 +75,10 @@ impl ClusterState {
                     token: file.token,
                     through,
                     at_ms: entry.at_ms,
-                    content: None,
+                    content: Some(content),
+                    fault: None,
                 };
-                self.images.insert(name.clone(), image);
-                self.complete_image(entry, name, file.token, content)?;
+                self.install_image(entry, name, image)?;
             }
             Task::MoveDisks { vm, to } => {
                 let known = self.vm(*vm)?;
@@ -176,6 +180,7 @@ impl ClusterState {
                 at_ms,
                 keep: false,
                 trash: None,
+                retained: None,
                 tags: Default::default(),
                 backing: file.backing.clone(),
             };

@@ -26,12 +26,16 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let (id, snapshot, index) = match source {
             ImageSource::Disk { vm, snapshot, disk } => (*vm, *snapshot, *disk as usize),
+            ImageSource::Moved => {
+                operation.total_bytes = self.check_image_move(name, volume)?;
+                return Ok(());
+            }
             ImageSource::Url { url, checksum } => {
                 let checksum_bytes = checksum.as_ref().map_or(0, String::len);
                 if url.len() > URL_BYTES_MAX || checksum_bytes > CHECKSUM_BYTES_MAX {
                     return refuse(text!(UrlTooLong));
                 }
-                return self.check_new_image((name, kind), volume, *DISK_BYTES.start(), None);
+                return self.check_import((name, kind), volume, *DISK_BYTES.start());
             }
         };
         let vm = self.vm(id)?;
@@ -53,7 +57,7 @@ impl ClusterState {
         if disk.bus == Bus::Nvram {
             return refuse(text!(ImageFromNvram));
         }
-        self.check_new_image((name, kind), volume, size_bytes, None)?;
+        self.check_import((name, kind), volume, size_bytes)?;
         if snapshot.is_none() {
             operation.snapshot = Some(self.take_operation_snapshot(entry, id, operation.id)?);
         }
@@ -84,7 +88,7 @@ impl ClusterState {
         if !operation.files.is_empty() {
             return refuse(text!(UnexpectedReport, id = operation.id));
         }
-        self.check_new_image((name, *kind), *volume, size_bytes, None)?;
+        self.check_import((name, *kind), *volume, size_bytes)?;
         let sized = Operation {
             total_bytes: size_bytes,
             ..operation.clone()

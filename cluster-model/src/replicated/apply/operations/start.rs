@@ -154,7 +154,7 @@ impl ClusterState {
                 volume,
                 size_bytes,
             } => {
-                self.check_new_image((name, *kind), *volume, *size_bytes, None)?;
+                self.check_import((name, *kind), *volume, *size_bytes)?;
                 self.check_unique(&operation, makes_image)?;
             }
             Task::CreateImage {

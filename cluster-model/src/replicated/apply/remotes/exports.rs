@@ -443,6 +443,7 @@ impl ClusterState {
                     keep: keep_files && is_disk,
                     backing: None,
                     trash: None,
+                    retained: None,
                     tags: Default::default(),
                 };
                 leftover.move_to_trash(trashed.clone().filter(|_| is_disk));

@@ -1,8 +1,15 @@
 //! Compares the listing of a volume with the records that wait for it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::feature_levels::COMPARED_RECORDS;
+use crate::feature_levels::FILE_RECORDS;
+use crate::ids::Token;
 use crate::ids::VolumeId;
 use crate::replicated::command::Command;
+use crate::replicated::state::{
+    Backing, Contents, FileRecord, FileRecords, Leftover, ListedFiles, split_map_path,
+};
 use crate::replicated::state::{
     ClusterState, Comparison, DefinedDisk, Disk, DiskChanges, Vm, VolumeListing,
 };
@@ -10,44 +17,116 @@ use crate::replicated::state::{
 impl ClusterState {
     /// The command that reports an unmeasured volume's listing, which must have been read after this state.
     pub fn compare_volume(&self, volume: VolumeId, listing: &VolumeListing) -> Command {
+        self.compare_with_records(volume, listing, &FileRecords::new())
+    }
+
+    /// Like [`ClusterState::compare_volume`], with the records that the volume has of its files.
+    pub fn compare_with_records(
+        &self,
+        volume: VolumeId,
+        listing: &VolumeListing,
+        records: &FileRecords,
+    ) -> Command {
         let sizes = listing.files.iter();
         let sizes = sizes.map(|(path, (size_bytes, _))| (path.clone(), *size_bytes));
         let mut command = self.measurement(volume, sizes.collect());
         if self.level >= COMPARED_RECORDS
             && let Command::VolumeMeasured { comparison, .. } = &mut command
         {
-            *comparison = Some(self.comparison(volume, listing));
+            *comparison = Some(self.comparison(volume, listing, records));
         }
         command
     }
 
-    fn comparison(&self, volume: VolumeId, listing: &VolumeListing) -> Comparison {
+    fn comparison(
+        &self,
+        volume: VolumeId,
+        listing: &VolumeListing,
+        records: &FileRecords,
+    ) -> Comparison {
         let waits = |vm: &&Vm| vm.unchecked_volumes().any(|other| other == volume);
         let vms = self.vms.values().filter(waits);
         // The files of an unfinished import exist before they are complete.
         let arrived = (vms.clone()).filter(|vm| self.remotes.import_of(vm.id).is_none());
-        let created = arrived
+        let disks = arrived
             .flat_map(|vm| &vm.disks)
-            .filter(|disk| !disk.made || disk.backing.is_some())
             .filter(|disk| is_listed(disk, volume, listing));
-        let created = created.flat_map(|disk| {
-            let map = disk.map_file().map(|map| map.path);
-            let map = map.filter(|path| listing.files.contains_key(path));
-            std::iter::once(disk.path.clone()).chain(map)
-        });
-        let kept = self.leftovers.values().filter(|file| file.volume == volume);
-        let kept = kept.filter_map(|file| {
-            let map = file.backing.as_ref()?.map_path(&file.path);
-            Some([file.path.clone(), map])
-        });
-        let kept = kept.flatten().filter(|it| listing.files.contains_key(it));
+        let unmade = disks.clone().filter(|disk| !disk.made);
+        let mut created: BTreeSet<String> = unmade.map(|disk| disk.path.clone()).collect();
+        let kept = self
+            .leftovers
+            .values()
+            .filter(|file| file.volume == volume && listing.files.contains_key(&file.path));
+        let kept = kept.map(|it| (&it.path, it.since, it.backing.as_deref()));
+        let mut backings = BTreeMap::new();
+        for (path, since, known) in disks
+            .map(|it| (&it.path, it.since, it.backing.as_deref()))
+            .chain(kept)
+        {
+            let record = records.get(path).filter(|it| it.since >= since);
+            let mut found =
+                self.found_backing((volume, &listing.files), (path, since, known), record);
+            match &found {
+                Some(_) if self.level < FILE_RECORDS => found = known.cloned(),
+                Some(other) if Some(other) != known => {
+                    drop(backings.insert(path.clone(), other.clone()))
+                }
+                _ => {}
+            }
+            created.extend(known.or(found.as_ref()).map(|_| path.clone()));
+            created.extend(found.map(|it| it.map_path(path)));
+        }
         let unclaimed = vms.clone().filter(|vm| is_unclaimed(vm, volume, listing));
         let changed = vms.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
         Comparison {
             as_of: self.applied,
-            created: created.chain(kept).collect(),
+            created,
+            backings,
             changed: changed.filter(|(_, it)| !it.is_empty()).collect(),
             unclaimed: unclaimed.map(|vm| vm.id).collect(),
+        }
+    }
+
+    /// Returns the backing that a file needs according to its volume. `known` is the one in the log.
+    fn found_backing(
+        &self,
+        (volume, files): (VolumeId, &ListedFiles),
+        (path, since, known): (&str, Token, Option<&Backing>),
+        record: Option<&FileRecord>,
+    ) -> Option<Backing> {
+        let with_digest = |digest: &str| {
+            known
+                .filter(|it| it.digest == digest)
+                .cloned()
+                .or_else(|| Backing::unknown(digest, 0))
+        };
+        let prefix = format!("{path}.");
+        let beside = files
+            .range(prefix.clone()..)
+            .take_while(|(name, _)| name.starts_with(&prefix));
+        let maps = beside.filter_map(|(name, (_, token))| {
+            let (_, digest) = split_map_path(name).filter(|(disk, _)| *disk == path)?;
+            // The log accounts for the map of a completed fill, and for an adopted one.
+            let is_left = self
+                .leftovers
+                .get(&Leftover::key(volume, name))
+                .is_some_and(|it| *token <= it.token);
+            let is_current = *token >= since || known.is_some_and(|it| it.digest == digest);
+            is_current.then_some((*token, digest, is_left))
+        });
+        match (maps.max(), record.map(|it| (&it.contents, it.since))) {
+            (Some((_, _, true)), _) => known.cloned(),
+            // A map that is older than a complete disk was left by another disk of that name.
+            (Some((token, ..)), Some((Contents::Complete, created))) if token < created => None,
+            (Some((_, digest, _)), _) => with_digest(digest),
+            (None, Some((Contents::Complete, _))) => None,
+            (None, Some((Contents::Backed(backing), created)))
+                if known.is_some() || created > since =>
+            {
+                with_digest(&backing.digest)
+            }
+            // Before there were records, a fill ended only by deleting its map.
+            (None, _) => known.filter(|_| self.level >= FILE_RECORDS).cloned(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Restores a deleted VM, or a single file, from the trash.
 
+use crate::feature_levels::FILE_RECORDS;
 use crate::ids::{LogIndex, Name, VolumeId};
 use crate::replicated::apply::specs::bad;
 use crate::replicated::apply::{Applied, Entry};
@@ -23,7 +24,13 @@ impl ClusterState {
             return self.not_in_trash(id, path);
         };
         self.check_no_writer(file)?;
-        self.leftovers.entry(key).and_modify(|it| it.trash = None);
+        let retained = file.trash.clone().filter(|it| self.level >= FILE_RECORDS && matches!(it.origin, TrashOrigin::DeletedVm { vm, .. } if !self.vms.contains_key(&vm)));
+        if let Some(restored) = self.restore_image(entry, &key) {
+            return restored;
+        }
+        self.leftovers
+            .entry(key)
+            .and_modify(|it| (it.trash, it.retained) = (None, retained));
         let detail = text!(FileRestored, path, volume = self.volume_label(id));
         let objects = vec![Object::Volume(id)];
         self.note(
@@ -37,6 +44,17 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
+    /// Makes a leftover an image again; `None` if it was none.
+    pub(in crate::replicated::apply) fn restore_image(
+        &mut self,
+        entry: &mut Entry<'_>,
+        key: &str,
+    ) -> Option<Applied> {
+        let (name, image) = self.leftovers.get(key)?.deleted_image()?;
+        let (name, image) = (name.clone(), image.clone());
+        Some(self.adopt_image(entry, &name, image))
+    }
+
     /// Creates a VM from the kept files, so its first start claims them under a new token and settles. Disks that
     /// a restore in place has replaced return to their VM instead.
     pub(super) fn restore_vm(
@@ -45,12 +63,14 @@ impl ClusterState {
         deletion: LogIndex,
         name: &Name,
     ) -> Applied {
-        let found = self.trash().find_map(|(_, trashed)| match &trashed.origin {
-            TrashOrigin::DeletedVm { vm, definition } if trashed.deletion == deletion => {
-                Some((*vm, definition.clone()))
-            }
-            _ => None,
-        });
+        let found = self
+            .deletions()
+            .find_map(|(_, trashed)| match &trashed.origin {
+                TrashOrigin::DeletedVm { vm, definition } if trashed.deletion == deletion => {
+                    Some((*vm, definition.clone()))
+                }
+                _ => None,
+            });
         let Some((deleted, definition)) = found else {
             return bad(text!(FieldVm), text!(VmNotInTrash, name));
         };

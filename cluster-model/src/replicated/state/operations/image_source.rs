@@ -23,13 +23,15 @@ pub enum ImageSource {
         /// The file's SHA-256 or SHA-512, in lowercase hexadecimal.
         checksum: Option<String>,
     },
+    /// The image of the same name, which moves to another volume.
+    Moved,
 }
 
 impl ImageSource {
     /// The URL without its query and fragment.
     pub fn shown_url(&self) -> Option<&str> {
         match self {
-            ImageSource::Disk { .. } => None,
+            ImageSource::Disk { .. } | ImageSource::Moved => None,
             ImageSource::Url { url, .. } => url.split(['?', '#']).next(),
         }
     }
@@ -37,7 +39,7 @@ impl ImageSource {
     pub(super) fn vm(&self) -> Option<VmId> {
         match self {
             ImageSource::Disk { vm, .. } => Some(*vm),
-            ImageSource::Url { .. } => None,
+            ImageSource::Url { .. } | ImageSource::Moved => None,
         }
     }
 }

@@ -156,6 +156,7 @@ impl Task {
             Task::CreateImage { source, .. } => match source {
                 ImageSource::Disk { .. } => "image-create",
                 ImageSource::Url { .. } => "image-download",
+                ImageSource::Moved => "image-move",
             },
             Task::MoveDisks { .. } => "move-storage",
             Task::Shutdown { .. } => "shutdown",
@@ -212,7 +213,19 @@ impl Task {
 
     /// Whether it fetches an image from a URL.
     pub(crate) fn is_download(&self) -> bool {
-        matches!(self, Task::CreateImage { source, .. } if source.vm().is_none())
+        matches!(self, Task::CreateImage { source, .. } if source.shown_url().is_some())
+    }
+
+    /// The image that it moves to another volume.
+    pub fn moved_image(&self) -> Option<&Name> {
+        match self {
+            Task::CreateImage {
+                name,
+                source: ImageSource::Moved,
+                ..
+            } => Some(name),
+            _ => None,
+        }
     }
 
     /// Whether it ends soon after its client does. The client's reports are heartbeats.

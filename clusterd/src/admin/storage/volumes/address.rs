@@ -27,7 +27,7 @@ impl AdminService {
     pub(in crate::admin) async fn volume_set(
         &self,
         principal: &Principal,
-        request: VolumeSetRequest,
+        mut request: VolumeSetRequest,
     ) -> Result<VolumeView, Status> {
         let change = parse_change(principal, request.change.clone())?;
         let state = self.cluster_state()?;
@@ -39,6 +39,12 @@ impl AdminService {
                 self.record_account(&change, known.id, &account).await?;
             }
             return Ok(views::volume(&state, known));
+        }
+        if request.all_nodes || !request.nodes.is_empty() {
+            return self.set_nodes(&change, (&state, known), request).await;
+        }
+        if request.url.is_empty() && (request.mount_in_clear || !request.tls_ca.is_empty()) {
+            request.url.clone_from(&known.url);
         }
         if request.url.is_empty() {
             return self.replace_credentials(&change, known, request).await;
@@ -373,6 +379,7 @@ mod tests {
             through: NodeId(1),
             at_ms: 1,
             content: None,
+            fault: None,
         };
         state.images.insert(name("base"), image);
         state.vms.values_mut().next().unwrap().disks[0].backing = Some(Box::new(Backing {

@@ -10,13 +10,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use cluster_model::feature_levels::FILE_RECORDS;
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, IDENTITY};
-use cluster_model::replicated::state::{DefinedDisk, TrashOrigin, VolumeListing};
+use cluster_model::replicated::state::{
+    DefinedDisk, ListedFiles, SnapshotHistory, TrashOrigin, VolumeListing,
+};
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec, VolumeFile};
-use proto::broker::{ListDisksRequest, ListedDisk};
+use proto::broker::ListDisksRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::vm::spec;
@@ -42,6 +45,8 @@ pub struct Stored {
     pub owner: Option<OwnerRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     superseded: Option<Superseded>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    snapshots: Option<SnapshotHistory>,
 }
 
 /// The fate of a VM whose files on this volume went to the trash.
@@ -64,6 +69,7 @@ impl Stored {
             name: vm.name.to_string(),
             owner: state.next_owner_record(vm, volume, None),
             superseded: None,
+            snapshots: SnapshotHistory::of(vm).filter(|_| state.level >= FILE_RECORDS),
             volumes: volumes
                 .map(|volume| (volume.name.to_string(), volume.uuid.clone()))
                 .collect(),
@@ -72,6 +78,11 @@ impl Stored {
                 ..spec::describe(state, &wanted.spec, &wanted.disks)
             },
         }
+    }
+
+    /// A VM that was deleted or has moved left no snapshots here.
+    pub(super) fn into_snapshots(self) -> Option<SnapshotHistory> {
+        self.snapshots.filter(|_| self.superseded.is_none())
     }
 
     fn volume<'s>(&self, state: &'s ClusterState, name: &str) -> Option<&'s Volume> {
@@ -146,7 +157,7 @@ impl Stored {
             match left.trash.as_ref()?.origin {
                 TrashOrigin::DeletedVm { .. } => Some(Superseded::Deleted),
                 TrashOrigin::MovedDisk { .. } => Some(Superseded::Moved(Vec::new())),
-                TrashOrigin::DeletedFile => None,
+                TrashOrigin::DeletedFile | TrashOrigin::DeletedImage { .. } => None,
             }
         })?;
         // A deleted VM may have been restored from a backup, onto another volume.
@@ -357,8 +368,7 @@ pub async fn listing(
     state: &ClusterState,
     volume: &Volume,
 ) -> io::Result<VolumeListing> {
-    let files = disk_files(broker, state, volume).await?.into_iter();
-    let files = files.map(|file| (file.path, (file.size_bytes, Token(file.token))));
+    let files = listed_files(broker, state, volume).await?;
     let stored: Definitions =
         definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
     let definitions = stored.iter().filter_map(|(name, definition)| {
@@ -366,7 +376,7 @@ pub async fn listing(
         Some((uuid, definition.disks()))
     });
     Ok(VolumeListing {
-        files: files.collect(),
+        files,
         definitions: definitions.collect(),
     })
 }
@@ -440,16 +450,23 @@ pub async fn file_sizes(
     state: &ClusterState,
     volume: &Volume,
 ) -> io::Result<FileSizes> {
-    let files = disk_files(broker, state, volume).await?.into_iter();
-    Ok(files.map(|file| (file.path, file.size_bytes)).collect())
+    let files = listed_files(broker, state, volume).await?.into_iter();
+    Ok(files
+        .map(|(path, (size_bytes, _))| (path, size_bytes))
+        .collect())
 }
 
-async fn disk_files(
+pub(super) async fn listed_files(
     broker: &Broker,
     state: &ClusterState,
     volume: &Volume,
-) -> io::Result<Vec<ListedDisk>> {
+) -> io::Result<ListedFiles> {
     let volume = Some(broker::volume(state, volume, broker.relays()));
     let files = broker.list_disks(ListDisksRequest { volume }).await;
-    files.map_err(|error| io::Error::other(error.to_string()))
+    let files = files
+        .map_err(|error| io::Error::other(error.to_string()))?
+        .into_iter();
+    Ok(files
+        .map(|file| (file.path, (file.size_bytes, Token(file.token))))
+        .collect())
 }

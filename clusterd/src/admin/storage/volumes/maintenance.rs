@@ -10,6 +10,7 @@ use futures::future::join_all;
 use super::definition_files::{self, Definitions};
 use crate::admin::service::AdminService;
 use crate::host::definitions;
+use crate::host::file_records;
 use crate::host::volume_files::VolumeFiles;
 use crate::member::{Member, NodeHandle};
 
@@ -20,10 +21,10 @@ const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// A request waits this long for the comparisons that it has caused. They continue afterwards.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
-const DEFINITION_INTERVAL: Duration = Duration::from_millis(500);
-const RETRY: Duration = Duration::from_secs(5);
+pub(super) const DEFINITION_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RETRY: Duration = Duration::from_secs(5);
 /// Definitions are reread periodically, in case a former writer's last write arrived late.
-const REREAD: Duration = Duration::from_secs(600);
+pub(super) const REREAD: Duration = Duration::from_secs(600);
 
 impl AdminService {
     /// Waits for the comparison of stale records, so that the client's next command is not refused because of them.
@@ -72,7 +73,9 @@ pub async fn measure(node: NodeHandle) {
 
 async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) -> io::Result<()> {
     let listing = definition_files::listing(&member.host.broker, state, volume).await?;
-    let report = state.compare_volume(volume.id, &listing);
+    let files = VolumeFiles::new(&member.host.broker, state, volume);
+    let records = file_records::read_all(&files, Default::default()).await?;
+    let report = state.compare_with_records(volume.id, &listing, &records);
     let proposed = member.log.propose_own(report).await;
     proposed
         .map(drop)
@@ -135,7 +138,7 @@ pub async fn store_definitions(node: NodeHandle) {
 }
 
 /// The node that writes a volume's definitions: the leader if it can, or else the first one that can.
-fn writer(member: &Member, state: &ClusterState, volume: &Volume) -> Option<NodeId> {
+pub(super) fn writer(member: &Member, state: &ClusterState, volume: &Volume) -> Option<NodeId> {
     let leader = member.log.raft.leader()?;
     let able = state.nodes.values().filter(|node| {
         node.liveness == Liveness::Up && node.role != NodeRole::Witness && volume.reaches(node.id)

@@ -1,0 +1,220 @@
+//! Applies the changes of a volume's nodes, and of the records of files that were found on it.
+
+use std::collections::BTreeSet;
+
+use super::specs::{bad, file_name_is_plain};
+use super::{Applied, Entry};
+use crate::ids::{DiskId, LogIndex, NodeId, SnapshotId, VmId, VolumeId};
+use crate::replicated::command::VolumeChange;
+use crate::replicated::event::{Object, Severity};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::reply::Outcome;
+use crate::replicated::rules::snapshots::SNAPSHOTS_MAX;
+use crate::replicated::state::{ClusterState, Image, Leftover, Snapshot, Vm, Volume};
+use crate::text::text;
+
+impl ClusterState {
+    pub(super) fn change_volume(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: VolumeId,
+        change: &VolumeChange,
+    ) -> Applied {
+        let Some(known) = self.volumes.get(&volume).cloned() else {
+            return Err(Rejection::Unknown {
+                kind: "volume".into(),
+                what: volume.to_string(),
+            });
+        };
+        match change {
+            VolumeChange::SetNodes { nodes } => self.set_volume_nodes(entry, &known, nodes),
+            VolumeChange::AdoptImage {
+                name,
+                kind,
+                path,
+                size_bytes,
+                token,
+                checksum,
+            } => {
+                let image = Image {
+                    kind: *kind,
+                    volume,
+                    path: path.clone(),
+                    size_bytes: *size_bytes,
+                    token: *token,
+                    through: NodeId(0),
+                    at_ms: entry.at_ms,
+                    content: Some(*checksum),
+                    fault: None,
+                };
+                self.adopt_image(entry, name, image)
+            }
+            VolumeChange::ImageChecked { token, fault } => {
+                let mut images = self.images.values_mut();
+                if let Some(image) = images.find(|it| (it.volume, it.token) == (volume, *token)) {
+                    image.fault = *fault;
+                }
+                Ok(Outcome::Nothing)
+            }
+            VolumeChange::ForgetMap { disk } => self.forget_map(entry, volume, disk),
+            VolumeChange::RecoverVm {
+                vm,
+                snapshots,
+                reverts_to,
+                revert_begun,
+                resumes_from,
+            } => {
+                self.check_found_snapshots(entry.index, snapshots)?;
+                let created = self.create_vm(entry, &vm.name, (&vm.spec, &vm.disks), vm.desired)?;
+                for file in snapshots.iter().flat_map(|it| &it.files) {
+                    self.leftovers
+                        .remove(&Leftover::key(file.volume, &file.path));
+                }
+                let vm = self.vm_mut(VmId(entry.index.0))?;
+                for found in snapshots {
+                    let id = vm.adopt_snapshot(found.clone());
+                    if *reverts_to == Some(found.id) {
+                        (vm.reverts_to, vm.revert_begun) = (Some(id), *revert_begun);
+                    }
+                    if *resumes_from == Some(found.id) {
+                        vm.resumes_from = Some(id);
+                    }
+                }
+                Ok(created)
+            }
+        }
+    }
+
+    /// The snapshots are numbered from 1, and later ones by their entries, so the log must be longer than their list.
+    fn check_found_snapshots(
+        &self,
+        index: LogIndex,
+        snapshots: &[Snapshot],
+    ) -> Result<(), Rejection> {
+        let mut files = snapshots.iter().flat_map(|it| &it.files);
+        let are_free = files.all(|file| self.is_adoptable(file.volume, &file.path));
+        if are_free && snapshots.len() <= SNAPSHOTS_MAX && (snapshots.len() as u64) < index.0 {
+            Ok(())
+        } else {
+            bad("disks", text!(DisksJustChanged))
+        }
+    }
+
+    /// Whether nothing uses the file, and no node may be deleting it.
+    pub fn is_adoptable(&self, volume: VolumeId, path: &str) -> bool {
+        let left = self.leftovers.get(&Leftover::key(volume, path));
+        file_name_is_plain(path)
+            && self.image_at(volume, path).is_none()
+            && left.map_or_else(|| self.is_unknown_file(volume, path), |it| it.keep)
+    }
+
+    fn set_volume_nodes(
+        &mut self,
+        entry: &mut Entry<'_>,
+        before: &Volume,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Applied {
+        nodes
+            .iter()
+            .try_for_each(|node| self.node(*node).map(drop))?;
+        let (id, name) = (before.id, &before.name);
+        let mut after = Volume {
+            nodes: nodes.clone(),
+            ..before.clone()
+        };
+        if let Some(other) =
+            (self.volumes.values()).find(|it| it.id != id && it.is_same_device(&after))
+        {
+            return bad(
+                "nodes",
+                text!(StorageTaken, name = other.name, url = other.url),
+            );
+        }
+        let all = self.nodes.keys().copied();
+        let removed: BTreeSet<NodeId> = all
+            .filter(|it| before.reaches(*it) && !after.reaches(*it))
+            .collect();
+        // A stopped fill without a fence relies on being the only host.
+        let ends_fills = before.allows_stopped_fill() && !after.allows_stopped_fill();
+        for vm in self.vms.values().filter(|vm| self.uses_volume(vm, id)) {
+            let preparer = self.preparation_runner(vm);
+            let destination = self.open_migration(vm.id).map(|it| it.to);
+            let hosts = [
+                vm.ownership.owner,
+                destination,
+                preparer,
+                self.former_node(vm),
+                vm.unfenced.map(|it| it.node),
+            ];
+            let host = hosts.into_iter().flatten().find(|it| removed.contains(it));
+            if let Some(node) = host.or(preparer.filter(|_| ends_fills)) {
+                return bad(
+                    "nodes",
+                    text!(
+                        NodeUsesVolume,
+                        node = self.node_label(node),
+                        name,
+                        vm = vm.name
+                    ),
+                );
+            }
+        }
+        if let Some(open) = self
+            .open_operations()
+            .find(|it| it.runner.is_some_and(|node| removed.contains(&node)))
+        {
+            return bad(
+                "nodes",
+                text!(VolumeAwaitsOperation, name, operation = open.id),
+            );
+        }
+        // Only a scan takes the key and the free space of a host that is still up.
+        let rescans = before.kind().has_lun_server() && !removed.is_empty();
+        if rescans {
+            self.check_relocatable(before)?;
+        }
+        after
+            .redirected
+            .retain(|node, path| !removed.contains(node) && !removed.contains(&path.through));
+        let names: Vec<String> = self
+            .nodes
+            .values()
+            .filter(|it| after.reaches(it.id))
+            .map(|it| it.name.to_string())
+            .collect();
+        self.volumes.insert(id, after);
+        if rescans || before.is_orphan(self) {
+            self.rescan_lun(entry.index, id);
+        }
+        let detail = text!(VolumeNodesSet, name, nodes = names.join(", "));
+        self.note(
+            entry,
+            Severity::Info,
+            vec![Object::Volume(id)],
+            "volume.attached",
+            detail,
+            None,
+        );
+        Ok(Outcome::Volume(id))
+    }
+}
+
+impl Vm {
+    /// Appends a snapshot of another log under the next ID, and returns that.
+    fn adopt_snapshot(&mut self, mut snapshot: Snapshot) -> SnapshotId {
+        let id = SnapshotId(self.snapshots.len() as u64 + 1);
+        for (number, file) in snapshot.files.iter_mut().enumerate() {
+            file.id = DiskId::of(LogIndex(id.0), number);
+            if !file.made {
+                file.since = self.ownership.token;
+            }
+        }
+        // The operation that took a temporary snapshot is gone, but older snapshots are read through it.
+        self.snapshots.push(Snapshot {
+            id,
+            deleted: snapshot.temporary,
+            ..snapshot
+        });
+        id
+    }
+}

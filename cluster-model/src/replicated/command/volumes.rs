@@ -1,0 +1,41 @@
+//! Defines the changes of a volume, and of the records of its files, that need level 5.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Name, NodeId, SnapshotId, Token};
+use crate::replicated::state::operations::NewVm;
+use crate::replicated::state::{ImageFault, ImageKind, Snapshot};
+use crate::replicated::trust::Sha256;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VolumeChange {
+    /// Replaces the nodes that reach the volume. An empty set means all.
+    SetNodes { nodes: BTreeSet<NodeId> },
+    /// Registers a file as the image that its record describes.
+    AdoptImage {
+        name: Name,
+        kind: ImageKind,
+        path: String,
+        size_bytes: u64,
+        token: Token,
+        checksum: Sha256,
+    },
+    /// Reports the condition of the image whose file has that token.
+    ImageChecked {
+        token: Token,
+        fault: Option<ImageFault>,
+    },
+    /// Declares a disk file complete, although its block map is lost.
+    ForgetMap { disk: String },
+    /// Creates a VM from kept files, with the snapshots that were found beside them.
+    RecoverVm {
+        vm: Box<NewVm>,
+        snapshots: Vec<Snapshot>,
+        reverts_to: Option<SnapshotId>,
+        revert_begun: bool,
+        resumes_from: Option<SnapshotId>,
+    },
+}

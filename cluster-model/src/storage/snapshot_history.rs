@@ -1,0 +1,146 @@
+//! Decides which snapshots of a stored definition still describe the files on the volumes.
+//!
+//! A snapshot is valid only if every later write has preserved its blocks. Each owner claims the newest snapshot's files
+//! together with the disks, so equal tokens show that the last owner knew that snapshot.
+
+use std::collections::BTreeMap;
+
+use crate::ids::VolumeId;
+use crate::replicated::command::VolumeChange;
+use crate::replicated::rules::file_names::is_snapshot_file_of;
+use crate::replicated::state::operations::NewVm;
+use crate::replicated::state::{
+    ClusterState, Disk, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
+};
+
+impl SnapshotHistory {
+    /// Describes a VM's snapshots; `None` if it has none of a user.
+    pub fn of(vm: &Vm) -> Option<SnapshotHistory> {
+        let all = vm
+            .snapshots
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Contents);
+        all.clone().find(|it| !it.temporary && !it.deleted)?;
+        let count = all.clone().filter(|it| !it.deleted).count();
+        let settled = all.rev().take_while(|it| it.taken && !it.deleted);
+        let mut snapshots: Vec<Snapshot> = settled
+            .map(|it| Snapshot {
+                claimed_under: None,
+                ..it.clone()
+            })
+            .collect();
+        snapshots.reverse();
+        let others = vm
+            .snapshots
+            .iter()
+            .filter(|it| snapshots.iter().all(|kept| kept.id != it.id));
+        Some(SnapshotHistory {
+            count,
+            disks: vm
+                .disks
+                .iter()
+                .map(|it| (it.volume, it.path.clone()))
+                .collect(),
+            other_files: others
+                .flat_map(|it| &it.files)
+                .map(|it| it.path.clone())
+                .collect(),
+            token: snapshots
+                .iter()
+                .any(|it| !it.is_made())
+                .then_some(vm.ownership.token),
+            snapshots,
+            reverts_to: vm.reverts_to,
+            revert_begun: vm.revert_begun,
+            resumes_from: vm.resumes_from,
+        })
+    }
+
+    /// The number of snapshots that the VM had.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns the change that creates `vm` with the snapshots that are intact, or `None` if a pending revert needs another.
+    pub fn recovery(
+        &self,
+        state: &ClusterState,
+        vm: &NewVm,
+        files: &BTreeMap<VolumeId, ListedFiles>,
+    ) -> Option<VolumeChange> {
+        let snapshots = self.intact(state, vm, files).unwrap_or_default();
+        let can_revert = self
+            .reverts_to
+            .is_none_or(|id| snapshots.iter().any(|it| it.id == id));
+        can_revert.then(|| VolumeChange::RecoverVm {
+            vm: Box::new(vm.clone()),
+            snapshots,
+            reverts_to: self.reverts_to,
+            revert_begun: self.revert_begun,
+            resumes_from: self.resumes_from,
+        })
+    }
+
+    fn intact(
+        &self,
+        state: &ClusterState,
+        vm: &NewVm,
+        files: &BTreeMap<VolumeId, ListedFiles>,
+    ) -> Option<Vec<Snapshot>> {
+        let mut volumes = BTreeMap::new();
+        for (number, (former, path)) in self.disks.iter().enumerate() {
+            let disk = vm.disks.get(number)?;
+            let volume = state.volume_named(&disk.volume)?.id;
+            volumes.insert(*former, volume);
+            let has_snapshot = self.snapshots.iter().any(|it| it.file_of(number).is_some());
+            if has_snapshot
+                && (disk.path != *path || !self.is_current(number, path, files.get(&volume)?))
+            {
+                return None;
+            }
+        }
+        let found = |file: &Disk| {
+            let volume = *volumes.get(&file.volume)?;
+            let is_as_recorded = match files.get(&volume)?.get(&file.path) {
+                Some((size_bytes, _)) => file.made && *size_bytes >= file.size_bytes,
+                None => !file.made,
+            };
+            (is_as_recorded && state.is_adoptable(volume, &file.path)).then(|| Disk {
+                volume,
+                ..file.clone()
+            })
+        };
+        // A snapshot is read through all newer ones.
+        let newest = self.snapshots.iter().rev().map_while(|it| {
+            let files = it.files.iter().map(found).collect::<Option<_>>()?;
+            Some(Snapshot {
+                files,
+                ..it.clone()
+            })
+        });
+        let mut snapshots: Vec<Snapshot> = newest.collect();
+        snapshots.reverse();
+        Some(snapshots)
+    }
+
+    /// Whether the last owner of a disk wrote the newest of these snapshots, and no later one.
+    fn is_current(&self, number: usize, disk: &str, files: &ListedFiles) -> bool {
+        let token_of = |path: &str| files.get(path).map(|(_, token)| *token);
+        let is_known = |path: &String| {
+            self.other_files.contains(path)
+                || self
+                    .snapshots
+                    .iter()
+                    .flat_map(|it| &it.files)
+                    .any(|it| it.path == *path)
+        };
+        let has_later = files.keys().any(|it| {
+            is_snapshot_file_of(it, disk) && token_of(it) >= token_of(disk) && !is_known(it)
+        });
+        !has_later
+            && match self.snapshots.last().and_then(|it| it.file_of(number)) {
+                Some((file, _)) if file.made => token_of(&file.path) >= token_of(disk),
+                _ => self.token >= token_of(disk),
+            }
+    }
+}

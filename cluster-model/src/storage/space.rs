@@ -1,0 +1,172 @@
+//! Decides whether a copy fits on a volume, without pausing its guests or emptying its trash.
+
+use super::trash;
+use crate::ids::{MigrationId, Name, VmId, VolumeId};
+use crate::replicated::command::Command;
+use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::state::operations::{ImageSource, SourceFiles, Task};
+use crate::replicated::state::{ClusterState, Disk, DiskSource, DiskSpec};
+
+/// More than a copy writes between two checks.
+const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
+
+/// A copy that does not fit.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not enough space on volume {volume}: {free_mib} MiB are free, but {needed_mib} MiB are needed, including {reserve_mib} MiB that stay free for its guests and its trash; enlarge the volume, free space (see: clusterctl volume trash list {volume}), or accept the risk: clusterctl cluster set skip_space_check=true"
+)]
+pub struct Shortage {
+    volume: String,
+    free_mib: u64,
+    needed_mib: u64,
+    reserve_mib: u64,
+}
+
+/// The data that a command copies into one file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Demand {
+    pub volume: VolumeId,
+    /// The files whose used space approximates the data. Without any, the data has `bytes_max`.
+    pub sources: Vec<(VolumeId, String)>,
+    pub bytes_max: u64,
+}
+
+/// Checks that a volume can take `data_bytes` more. `replaces` means that the copy will put disks into the trash.
+pub fn check(
+    state: &ClusterState,
+    volume: VolumeId,
+    (size_bytes, free_bytes): (u64, u64),
+    data_bytes: u64,
+    replaces: bool,
+) -> Result<(), Shortage> {
+    let has_trash = state.trash_on(volume).next().is_some()
+        || (replaces && state.settings.trash_retention_s > 0);
+    let trash_bytes = trash::reserve_bytes(size_bytes);
+    let reserve_bytes =
+        trash_bytes.min(GUEST_RESERVE_BYTES_MAX) + if has_trash { trash_bytes } else { 0 };
+    let needed_bytes = data_bytes.saturating_add(reserve_bytes);
+    let fits = needed_bytes <= free_bytes.saturating_add(trash::pending_bytes(state, volume));
+    // Some servers report no size.
+    if fits || size_bytes == 0 || state.settings.skip_space_check {
+        return Ok(());
+    }
+    Err(Shortage {
+        volume: state.volume_label(volume),
+        free_mib: free_bytes >> 20,
+        needed_mib: needed_bytes.div_ceil(1 << 20),
+        reserve_mib: reserve_bytes.div_ceil(1 << 20),
+    })
+}
+
+/// Lists the copies that a command causes, except those from a backup or a client.
+pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
+    let demands = match command {
+        Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. } => {
+            Some(of_new_disks(state, disks))
+        }
+        Command::QueueMigration {
+            vm, to, options, ..
+        } if options.storage.is_some() => {
+            state
+                .vms
+                .get(vm)
+                .zip(state.nodes.get(to))
+                .map(|(vm, node)| {
+                    let moved = state.along(vm, node, options.storage.as_ref(), MigrationId(0));
+                    let pairs = vm.files().filter_map(|old| {
+                        Some((old, moved.files().find(|new| new.id == old.id)?.volume))
+                    });
+                    pairs
+                        .filter(|(old, to)| old.volume != *to)
+                        .map(|(old, to)| of_file(state, old, to))
+                        .collect()
+                })
+        }
+        Command::Operation(command) => match &**command {
+            OperationCommand::Start { task, .. } => of_task(state, task),
+            _ => None,
+        },
+        _ => None,
+    };
+    demands.unwrap_or_default()
+}
+
+fn of_task(state: &ClusterState, task: &Task) -> Option<Vec<Demand>> {
+    let disks = |vm: &VmId| Some(state.vms.get(vm)?.disks.iter());
+    match task {
+        Task::Apply { target, .. } => Some(of_new_disks(state, &target.disks)),
+        Task::Clone { source, target } => disks(source)?
+            .zip(&target.disks)
+            .map(|(old, new)| Some(of_file(state, old, state.volume_named(&new.volume)?.id)))
+            .collect(),
+        Task::MoveDisks { vm, to } => Some(
+            SourceFiles::of(state.vms.get(vm)?)
+                .to_copy(*to)
+                .map(|file| of_file(state, file, *to))
+                .collect(),
+        ),
+        Task::Fill { vm } => Some(
+            disks(vm)?
+                .filter_map(|disk| {
+                    of_image(
+                        state,
+                        &disk.backing.as_ref().filter(|it| it.linked)?.image,
+                        disk.volume,
+                    )
+                })
+                .collect(),
+        ),
+        Task::CreateImage {
+            name,
+            volume,
+            source,
+            ..
+        } => Some(vec![match source {
+            ImageSource::Disk { vm, disk, .. } => {
+                of_file(state, disks(vm)?.nth(*disk as usize)?, *volume)
+            }
+            ImageSource::Moved => of_image(state, name, *volume)?,
+            ImageSource::Url { .. } => Demand {
+                volume: *volume,
+                sources: Vec::new(),
+                bytes_max: 0,
+            },
+        }]),
+        _ => None,
+    }
+}
+
+fn of_new_disks(state: &ClusterState, disks: &[DiskSpec]) -> Vec<Demand> {
+    let demand = |disk: &DiskSpec| {
+        let (DiskSource::Image(image) | DiskSource::Copied(image)) = &disk.source else {
+            return None;
+        };
+        let volume = state.volume_named(&disk.volume)?.id;
+        of_image(state, &Name::new(image).ok()?, volume)
+            .filter(|_| state.disk_user(volume, &disk.path).is_none())
+    };
+    disks.iter().filter_map(demand).collect()
+}
+
+fn of_image(state: &ClusterState, name: &Name, volume: VolumeId) -> Option<Demand> {
+    let image = state.images.get(name)?;
+    Some(Demand {
+        volume,
+        sources: vec![(image.volume, image.path.clone())],
+        bytes_max: image.size_bytes,
+    })
+}
+
+fn of_file(state: &ClusterState, file: &Disk, volume: VolumeId) -> Demand {
+    let image = file
+        .backing
+        .as_ref()
+        .and_then(|it| of_image(state, &it.image, volume));
+    let mut sources = image.map(|it| it.sources).unwrap_or_default();
+    sources.push((file.volume, file.path.clone()));
+    Demand {
+        volume,
+        sources,
+        bytes_max: file.size_bytes,
+    }
+}

@@ -1,0 +1,89 @@
+//! Gives the name of a file in the trash to a new disk. A file cannot be renamed safely, so it is deleted first.
+
+use std::time::Duration;
+
+use cluster_model::replicated::command::TrashCommand;
+use cluster_model::replicated::state::split_map_path;
+use cluster_model::storage::{space, trash};
+use cluster_model::{ClusterState, Command, Envelope, Leftover, LogIndex, RequestId};
+use tonic::Status;
+
+use crate::admin::AdminService;
+use crate::admin::error::rejected;
+use crate::admin::service::ChangeRequest;
+
+/// After this time, the log refuses the name as that of a file that is being deleted.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl AdminService {
+    /// Deletes the files in the trash whose names a command needs, if nothing else would refuse it. Returns their names,
+    /// and the state without them. A team cannot see the trash, and deletes nothing.
+    pub(in crate::admin) async fn free_names(
+        &self,
+        change: &ChangeRequest<'_>,
+        command: &Command,
+        dry_run: bool,
+    ) -> Result<Option<(Vec<String>, ClusterState)>, Status> {
+        let (Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. }) = command else {
+            return Ok(None);
+        };
+        let state = self.cluster_state()?;
+        let files = trash::in_the_way(&state, disks);
+        if files.is_empty() || change.principal.narrowed_to().is_some() {
+            return Ok(None);
+        }
+        let is_deleted = |left: &Leftover| {
+            let disk = split_map_path(&left.path).map_or(left.path.as_str(), |(disk, _)| disk);
+            files
+                .iter()
+                .any(|it| it.volume == left.volume && it.path == disk)
+        };
+        let mut freed = (*state).clone();
+        freed.leftovers.retain(|_, left| !is_deleted(left));
+        let envelope = Envelope {
+            request: RequestId(format!("dry-run/{}", change.request)),
+            actor: String::new(),
+            at_ms: self.backend.wall_ms(),
+            asked: None,
+            command: command.clone(),
+        };
+        let tried = freed
+            .clone()
+            .apply(LogIndex(state.applied.0 + 1), &envelope);
+        tried.into_result().map_err(|why| rejected(&state, &why))?;
+        let names: Vec<String> = files.iter().map(|it| it.path.clone()).collect();
+        if dry_run {
+            return Ok(Some((names, freed)));
+        }
+        self.check_space(change, space::demands(&state, command), false)
+            .await?;
+        // Admission control ignores a command that the log would refuse.
+        let mut unnamed = command.clone();
+        if let Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. } = &mut unnamed {
+            disks
+                .iter_mut()
+                .filter(|it| names.contains(&it.path))
+                .for_each(|it| it.path.clear());
+        }
+        self.admit(change, &[unnamed]).await?;
+        for (number, file) in files.iter().enumerate() {
+            let empty = TrashCommand::Empty {
+                volume: file.volume,
+                through: state.applied,
+                path: Some(file.path.clone()),
+            };
+            self.propose_part(change, &format!("name-{number}"), Command::Trash(empty))
+                .await?;
+        }
+        change.principal.warning.get_or_init(|| {
+            format!(
+                "permanently deleted {} from the trash, to reuse the name",
+                names.join(", ")
+            )
+        });
+        let mut states = self.backend.state();
+        let deleted = states.wait_for(|state| !state.leftovers.values().any(is_deleted));
+        let _ = tokio::time::timeout(DELETION_TIMEOUT, deleted).await;
+        Ok(Some((names, freed)))
+    }
+}
