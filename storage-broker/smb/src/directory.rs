@@ -10,10 +10,11 @@ use smb2::types::flags::FileAttributes;
 use smb2::types::status::NtStatus;
 use tokio::time::Instant;
 
+use crate::compound::Step;
 use crate::handle::{Handle, visit};
 use crate::layout::{self, SharePath};
 use crate::link::decode;
-use crate::request::{self, Mode, SAME_FILE};
+use crate::request::{self, Mode};
 use crate::status::{found, malformed};
 use crate::tree::Tree;
 
@@ -85,8 +86,8 @@ async fn make(tree: &Arc<Tree>, path: &SharePath) -> Result<()> {
 /// Makes a directory's entries durable, if the server allows that. Others do so when the file is flushed.
 pub(crate) async fn flush(tree: &Arc<Tree>, path: &SharePath) -> Result<()> {
     let open = request::create(path, Mode::FlushDirectory, &[]);
-    let requests = vec![open, request::flush(SAME_FILE)];
-    match Handle::open_with(tree, path, requests, None).await {
+    let steps = vec![Step::new(request::flush)];
+    match Handle::open_with(tree, path, open, steps, None).await {
         Err(error @ StoreError::Lost(_)) => Err(error),
         _ => Ok(()),
     }

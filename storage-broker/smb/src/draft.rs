@@ -6,12 +6,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use session_store::{Draft, NewFile, Result, StoreError};
 
+use crate::compound::Step;
 use crate::directory;
 use crate::handle::{Handle, creation_stamp, visit};
 use crate::layout::{self, SharePath};
 use crate::link::detached;
 use crate::lock::NameLock;
-use crate::request::{self, Mode, SAME_FILE};
+use crate::request::{self, Mode};
 use crate::status::found;
 use crate::tree::Tree;
 
@@ -26,13 +27,13 @@ impl SmbDraft {
         let path = layout::draft(&tree.root);
         let create = || {
             // The open's own option to delete on close could not be taken back.
-            let requests = vec![
-                request::create(&path, Mode::ExclusiveOrNew, &[]),
-                request::set_delete_on_close(SAME_FILE, true),
-                request::set_creation_time(SAME_FILE, creation_stamp()),
-                request::set_sparse(SAME_FILE),
+            let open = request::create(&path, Mode::ExclusiveOrNew, &[]);
+            let steps = vec![
+                Step::new(|file| request::set_delete_on_close(file, true)),
+                Step::new(|file| request::set_creation_time(file, creation_stamp())),
+                Step::new(request::set_sparse),
             ];
-            Handle::open_with(tree, &path, requests, None)
+            Handle::open_with(tree, &path, open, steps, None)
         };
         let (handle, replies) = directory::with_parents(tree, &path, create).await?;
         handle.check(&replies[0])?;

@@ -10,9 +10,10 @@ use smb2::msg::create_context::{NAME_QFID, OnDiskId, find, parse_contexts};
 use smb2::types::FileId;
 use smb2::types::flags::FileAttributes;
 
+use crate::compound::{self, Step};
 use crate::layout::SharePath;
 use crate::link::{decode, detached};
-use crate::request::{self, Mode, Request, SAME_FILE};
+use crate::request::{self, Mode, Request};
 use crate::status::malformed;
 use crate::tree::Tree;
 
@@ -50,20 +51,23 @@ pub(crate) struct Handle {
 
 impl Handle {
     pub(crate) async fn open(tree: &Arc<Tree>, path: &SharePath, mode: Mode) -> Result<Handle> {
-        let requests = vec![request::create(path, mode, &[])];
-        Ok(Handle::open_with(tree, path, requests, None).await?.0)
+        let create = request::create(path, mode, &[]);
+        Ok(Handle::open_with(tree, path, create, Vec::new(), None)
+            .await?
+            .0)
     }
 
     /// Sends an open and further requests on the same file, and returns the unchecked replies to the latter.
     pub(crate) async fn open_with(
         tree: &Arc<Tree>,
         path: &SharePath,
-        requests: Vec<Request>,
+        create: Request,
+        steps: Vec<Step>,
         outlived_by: Option<Arc<Handle>>,
     ) -> Result<(Handle, Vec<Frame>)> {
         let (tree, path) = (tree.clone(), path.clone());
         detached(async move {
-            let mut replies = tree.send_attached(&requests).await?;
+            let mut replies = compound::open(&*tree, create, &steps).await?;
             let opened = replies.remove(0);
             tree.check(&opened, &path)?;
             // A file that is open under an unknown ID can only be closed with the session.
@@ -139,27 +143,20 @@ async fn close(tree: Arc<Tree>, id: FileId, _outlived_by: Option<Arc<Handle>>) -
     }
 }
 
-/// Opens a file, sends `request` if there is one, and closes the file, in one round trip. The reply is unchecked.
+/// Opens a file, sends `step` if there is one, and closes the file, normally in one round trip. The reply is unchecked.
 pub(crate) async fn visit(
     tree: &Arc<Tree>,
     path: &SharePath,
     mode: Mode,
-    request: Option<Request>,
+    step: Option<Step>,
 ) -> Result<(Attributes, Frame)> {
-    let mut requests = vec![request::create(path, mode, &[])];
-    requests.extend(request);
-    requests.push(request::close(SAME_FILE));
+    let create = request::create(path, mode, &[]);
     let (tree, path) = (tree.clone(), path.clone());
     detached(async move {
-        let mut replies = tree.send_attached(&requests).await?;
+        let mut replies = compound::visit(&*tree, create, step.as_slice()).await?;
         tree.check(&replies[0], &path)?;
-        let (id, attributes) = parse_open(&replies[0])?;
-        // Some servers fail the rest of a compound after an error, such as a read at the end of the file. Others
-        // report a close that took effect as failed, so the second one's status means nothing.
-        if replies.last().is_some_and(|it| it.header.status.is_error()) {
-            tree.close_again(id).await;
-        }
-        Ok((attributes, replies.swap_remove(1)))
+        let (_, attributes) = parse_open(&replies[0]).map_err(|it| tree.link.end(it))?;
+        Ok((attributes, replies.remove(replies.len() - 1)))
     })
     .await
 }

@@ -8,6 +8,7 @@
 //! | `request` | The requests on files |
 //! | `socket` | TCP connections, and the framing of SMB messages |
 //! | `link` | One connection, which any doubt ends for good |
+//! | `compound` | Sends several requests at once, or in parts if the server refuses |
 //! | `keytab` | Reads keytab files |
 //! | `kerberos` | Gets a ticket for the file server |
 //! | `account` | The credentials, and the limit on bad attempts |
@@ -27,6 +28,7 @@
 #![forbid(unsafe_code)]
 
 mod account;
+mod compound;
 mod contents;
 mod directory;
 mod disk;

@@ -91,8 +91,8 @@ impl DiskLock {
         let name = NameLock::take(tree, path, &contexts).await?;
         let opened = async {
             name.check_token(token)?;
-            let requests = vec![request::create(path, Mode::Exclusive, &contexts)];
-            Handle::open_with(tree, path, requests, Some(name.marker.clone())).await
+            let create = request::create(path, Mode::Exclusive, &contexts);
+            Handle::open_with(tree, path, create, Vec::new(), Some(name.marker.clone())).await
         };
         let lock = match opened.await {
             Ok((data, _)) => DiskLock { data, name },

@@ -9,10 +9,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use session_store::{File, Result, StoreError};
 
+use crate::compound::Step;
 use crate::contents::read_data;
 use crate::handle::{Attributes, Handle, visit};
 use crate::layout::SharePath;
-use crate::request::{self, CREDIT_BYTES, Mode, SAME_FILE};
+use crate::request::{CREDIT_BYTES, Mode};
 use crate::tree::Tree;
 
 pub(crate) struct PrivateFile {
@@ -25,7 +26,7 @@ pub(crate) struct PrivateFile {
 
 impl PrivateFile {
     pub(crate) async fn open(tree: &Arc<Tree>, path: &SharePath) -> Result<PrivateFile> {
-        let request = request::read(SAME_FILE, 0, CREDIT_BYTES);
+        let request = Step::read(0, CREDIT_BYTES);
         let (attributes, reply) = visit(tree, path, Mode::Read, Some(request)).await?;
         let start = read_data(tree, path, reply)?;
         Ok(PrivateFile {

@@ -24,8 +24,6 @@ use crate::layout::SharePath;
 pub(crate) const CREDIT_BYTES: u32 = 64 << 10;
 /// The output of a control request that, with its input, costs one credit.
 pub(crate) const OUTPUT_BYTES_MAX: u32 = 48 << 10;
-/// In a compound request, the file of the preceding request.
-pub(crate) const SAME_FILE: FileId = FileId::SENTINEL;
 
 const FSCTL_SET_SPARSE: u32 = 0x0009_00C4;
 const FSCTL_SET_ZERO_DATA: u32 = 0x0009_80C8;

@@ -14,6 +14,7 @@ use smb2::msg::write::WriteResponse;
 use smb2::types::Command;
 
 use crate::account::{Account, Method};
+use crate::compound::Step;
 use crate::contents::{number_at, read_data};
 use crate::disk::Disk;
 use crate::draft::SmbDraft;
@@ -21,7 +22,7 @@ use crate::handle::{Attributes, Handle, visit};
 use crate::layout::{self, SharePath};
 use crate::link::{decode, detached};
 use crate::private_file::PrivateFile;
-use crate::request::{self, Mode, Request, SAME_FILE};
+use crate::request::{self, Mode, Request};
 use crate::sign_in::sign_in;
 use crate::status::{found, malformed};
 use crate::tree::Tree;
@@ -115,7 +116,7 @@ impl SmbSession {
     async fn is_guest(&self) -> bool {
         /// The last part of the identifiers of Windows's Guest, and of the Unix user nobody.
         const GUESTS: [u32; 2] = [501, 65_534];
-        let request = Some(request::query_owner(SAME_FILE));
+        let request = Some(Step::new(request::query_owner));
         let reply = visit(
             &self.tree,
             &layout::draft(&self.tree.root),
@@ -177,7 +178,7 @@ impl Session for SmbSession {
     async fn space(&self) -> Result<Space> {
         let mut path = self.tree.root.clone();
         let reply = loop {
-            let request = Some(request::query_space(SAME_FILE));
+            let request = Some(Step::new(request::query_space));
             match visit(&self.tree, &path, Mode::List, request).await {
                 // The volume's directory is created with its first file.
                 Err(StoreError::NotFound) if path != path.parent() => path = path.parent(),
@@ -224,7 +225,8 @@ impl Session for SmbSession {
     async fn write_shared(&self, name: &str, offset: u64, data: Bytes) -> Result<()> {
         let (path, length) = (self.private_path(name)?, data.len());
         let write = || {
-            let request = request::write(SAME_FILE, offset, data.clone());
+            let data = data.clone();
+            let request = Step::new(move |file| request::write(file, offset, data.clone()));
             visit(&self.tree, &path, Mode::Shared, Some(request))
         };
         let (_, reply) = directory::with_parents(&self.tree, &path, write).await?;
@@ -238,7 +240,7 @@ impl Session for SmbSession {
 
     async fn read_shared(&self, name: &str, offset: u64, length: u32) -> Result<Bytes> {
         let path = self.private_path(name)?;
-        let request = request::read(SAME_FILE, offset, length);
+        let request = Step::read(offset, length);
         match found(visit(&self.tree, &path, Mode::Read, Some(request)).await)? {
             Some((_, reply)) => read_data(&self.tree, &path, reply),
             None => Ok(Bytes::new()),

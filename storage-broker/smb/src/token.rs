@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use session_store::{Result, StoreError};
 use smb2::msg::create_context::CreateContext;
 
+use crate::compound::Step;
 use crate::contents::read_data;
 use crate::handle::{Handle, visit};
 use crate::layout::SharePath;
-use crate::request::{self, Mode, SAME_FILE};
+use crate::request::{self, Mode};
 use crate::status::found;
 use crate::tree::Tree;
 
@@ -30,7 +31,7 @@ struct Record {
 /// Reads a disk's token without a lock. Returns `None` if it has none.
 pub(crate) async fn read(tree: &Arc<Tree>, disk: &SharePath) -> Result<Option<u32>> {
     let path = disk.sidecar();
-    let request = request::read(SAME_FILE, 0, RECORD_BYTES_MAX);
+    let request = Step::read(0, RECORD_BYTES_MAX);
     match found(visit(tree, &path, Mode::Read, Some(request)).await)? {
         Some((_, reply)) => parse(&path, &read_data(tree, &path, reply)?),
         None => Ok(None),
@@ -51,11 +52,9 @@ impl Sidecar {
         contexts: &[CreateContext],
     ) -> Result<Sidecar> {
         let (tree, path) = (&marker.tree, disk.sidecar());
-        let requests = vec![
-            request::create(&path, Mode::ExclusiveOrNew, contexts),
-            request::read(SAME_FILE, 0, RECORD_BYTES_MAX),
-        ];
-        let opening = Handle::open_with(tree, &path, requests, Some(marker.clone()));
+        let create = request::create(&path, Mode::ExclusiveOrNew, contexts);
+        let steps = vec![Step::read(0, RECORD_BYTES_MAX)];
+        let opening = Handle::open_with(tree, &path, create, steps, Some(marker.clone()));
         let (handle, mut replies) = opening.await?;
         match read_data(tree, &path, replies.remove(0)) {
             Ok(content) => Ok(Sidecar { handle, content }),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use session_store::{Result, StoreError};
 use smb2::msg::close::CloseRequest;
 use smb2::msg::dfs::{ReqGetDfsReferral, RespGetDfsReferral};
@@ -16,6 +17,7 @@ use smb2::types::{Command, FileId, TreeId};
 use smb2::{Frame, NegotiatedParams};
 use tokio::sync::Semaphore;
 
+use crate::compound::Channel;
 use crate::layout::SharePath;
 use crate::link::{Link, decode, detached};
 use crate::request::{self, CREDIT_BYTES, Request};
@@ -108,20 +110,26 @@ impl Tree {
         self.link.send(self.id, requests).await
     }
 
-    /// Closes a file that may already be closed.
-    pub(crate) async fn close_again(&self, file_id: FileId) {
-        let (connection, body) = (&self.link.connection, CloseRequest { flags: 0, file_id });
-        let closing = connection.execute(Command::Close, &body, self.id);
-        if let Err(error) = self.link.watched(closing).await {
-            self.link.end(error);
-        }
-    }
-
     /// Fails unless a request on the file at `path` has succeeded.
     pub(crate) fn check(&self, reply: &Frame, path: &SharePath) -> Result<()> {
         match reply.header.status {
             NtStatus::SUCCESS => Ok(()),
             status => Err(status::file_error(status, path.as_str(), self.is_writable)),
+        }
+    }
+}
+
+#[async_trait]
+impl Channel for Tree {
+    async fn exchange(&self, requests: &[Request]) -> Result<Vec<Frame>> {
+        self.send_attached(requests).await
+    }
+
+    async fn ensure_closed(&self, file_id: FileId) {
+        let (connection, body) = (&self.link.connection, CloseRequest { flags: 0, file_id });
+        let closing = connection.execute(Command::Close, &body, self.id);
+        if let Err(error) = self.link.watched(closing).await {
+            self.link.end(error);
         }
     }
 }
