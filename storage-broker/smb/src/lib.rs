@@ -22,6 +22,7 @@
 //! | `disk` | An open disk |
 //! | `private_file` | An open private file |
 //! | `draft` | A file without a name |
+//! | `limitations` | Finds what a share lacks |
 //! | `session` | The operations of one sign-in |
 //! | `storage` | A share with its credentials |
 
@@ -37,6 +38,7 @@ mod handle;
 mod kerberos;
 mod keytab;
 mod layout;
+mod limitations;
 mod link;
 mod lock;
 mod private_file;

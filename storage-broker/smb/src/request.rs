@@ -34,6 +34,7 @@ const FILE_STANDARD_INFORMATION: u8 = 5;
 const FILE_RENAME_INFORMATION: u8 = 10;
 const FILE_DISPOSITION_INFORMATION: u8 = 13;
 const FILE_END_OF_FILE_INFORMATION: u8 = 20;
+const FILE_FS_ATTRIBUTE_INFORMATION: u8 = 5;
 const FILE_FS_FULL_SIZE_INFORMATION: u8 = 7;
 
 const DIRECTORY_FILE: u32 = 0x1;
@@ -204,6 +205,10 @@ pub(crate) fn query_space(file_id: FileId) -> Request {
     query(file_id, InfoType::Filesystem, FILE_FS_FULL_SIZE_INFORMATION)
 }
 
+pub(crate) fn query_file_system(file_id: FileId) -> Request {
+    query(file_id, InfoType::Filesystem, FILE_FS_ATTRIBUTE_INFORMATION)
+}
+
 pub(crate) fn query_owner(file_id: FileId) -> Request {
     const OWNER_SECURITY_INFORMATION: u32 = 1;
     let body = QueryInfoRequest {
@@ -277,7 +282,7 @@ pub(crate) fn control(file_id: FileId, code: u32, input: Vec<u8>, output_bytes: 
 }
 
 fn query(file_id: FileId, info_type: InfoType, file_info_class: u8) -> Request {
-    /// More than either class needs.
+    /// More than any of these classes needs.
     const OUTPUT_BYTES: u32 = 64;
     let body = QueryInfoRequest {
         info_type,

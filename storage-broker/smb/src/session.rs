@@ -26,14 +26,12 @@ use crate::request::{self, Mode, Request};
 use crate::sign_in::sign_in;
 use crate::status::{found, malformed};
 use crate::tree::Tree;
-use crate::{SmbConfig, directory, lock, token};
+use crate::{SmbConfig, directory, limitations, lock, token};
 
 /// The deepest directory that is searched for disks. Samba shows a loop of symbolic links as endless directories.
 const DEPTH_MAX: usize = 16;
 /// The disks whose attributes a listing reads at once, to hide the network's latency.
 const CONCURRENT_STATS: usize = 16;
-/// The size of the file on which `describe` tries the optional operations.
-const PROBE_BYTES: u64 = 1 << 20;
 
 pub(crate) struct SmbSession {
     pub(crate) tree: Arc<Tree>,
@@ -81,56 +79,6 @@ impl SmbSession {
         disks.sort();
         Ok(disks)
     }
-
-    /// Tries the optional operations on a draft.
-    async fn limitations(&self) -> Result<Vec<String>> {
-        let draft = SmbDraft::create(&self.tree, NewFile::Private).await?;
-        let file = &draft.handle;
-        file.set_size(PROBE_BYTES).await?;
-        let finds_holes = file.next_data(0).await?.is_none();
-        let zeroed = file.send(request::zero(file.id, 0, PROBE_BYTES)).await?;
-        let abilities = [
-            (
-                !self.is_guest().await,
-                "is guest-only: it stores files as the guest account, so others can probably change the disks; turn `guest only` off",
-            ),
-            (
-                draft.is_sparse,
-                "has no sparse files, so a disk may occupy its full size",
-            ),
-            (
-                zeroed.header.status.is_success(),
-                "cannot zero a range, so Baton writes zeroes and discards free no space",
-            ),
-            (
-                finds_holes,
-                "does not report holes, so copies and backups read whole disks",
-            ),
-        ];
-        let lacking = abilities.iter().filter(|(is_able, _)| !is_able);
-        let warnings = lacking.map(|(_, text)| format!("WARNING: the share {text}"));
-        Ok(warnings.collect())
-    }
-
-    /// Samba can treat an account as a guest on one share, which only the owner of a new file shows.
-    async fn is_guest(&self) -> bool {
-        /// The last part of the identifiers of Windows's Guest, and of the Unix user nobody.
-        const GUESTS: [u32; 2] = [501, 65_534];
-        let request = Some(Step::new(request::query_owner));
-        let reply = visit(
-            &self.tree,
-            &layout::draft(&self.tree.root),
-            Mode::Security,
-            request,
-        )
-        .await;
-        let reply = reply.and_then(|(_, reply)| decode::<QueryInfoResponse>(&reply));
-        // The descriptor has only its header and the owner.
-        let last = reply
-            .ok()
-            .and_then(|it| it.output_buffer.last_chunk().copied());
-        last.is_some_and(|it| GUESTS.contains(&u32::from_le_bytes(it)))
-    }
 }
 
 #[async_trait]
@@ -165,7 +113,7 @@ impl Session for SmbSession {
             format!("{} on {}, {protection}", params.dialect, link.server),
             format!("Signed in as `{}` with {method}", self.account.name),
         ];
-        match self.limitations().await {
+        match limitations::warnings(&self.tree).await {
             Ok(warnings) => lines.extend(warnings),
             Err(StoreError::ReadOnly(text) | StoreError::Full(text)) => {
                 lines.push(format!("WARNING: {text}"));

@@ -92,6 +92,16 @@ fn guest_access_is_refused() {
 }
 
 #[test]
+fn ntfs_gets_a_warning() {
+    let features_of_windows = format!("share:fake_fscaps = {}", 0xC0_0080);
+    with_samba(&[&features_of_windows], async |samba| {
+        let report = connect(samba).await.describe().await.unwrap().concat();
+        assert!(report.contains("WARNING: the share is on NTFS"), "{report}");
+        assert_eq!(count_files(samba.path().join(".baton-drafts")), 0);
+    });
+}
+
+#[test]
 fn old_protocols_are_refused() {
     with_samba(&["server max protocol = SMB2_10"], async |samba| {
         assert_fails!(connect_with(config(samba)).await, Invalid, "only SMB 2");

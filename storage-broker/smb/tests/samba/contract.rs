@@ -29,7 +29,10 @@ fn a_disk_is_a_sparse_raw_file() {
         let session = connect_with(config).await.unwrap();
         assert!(session.space().await.unwrap().free_bytes > 0);
         assert_eq!(session.list_disks().await.unwrap(), []);
-        let lines = session.describe().await.unwrap().join("\n");
+        let mut lines = session.describe().await.unwrap();
+        // That verdict depends on the host's drive.
+        lines.retain(|it| !it.contains("seems to ignore flushes"));
+        let lines = lines.join("\n");
         assert!(
             lines.contains("3.1.1") && !lines.contains("WARN"),
             "{lines}"
