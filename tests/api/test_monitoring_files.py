@@ -20,6 +20,7 @@ KINDS_WITHOUT_RULE = {
     "path-lost",
     "reports-unknown",
     "root-ends",
+    "storage-fault",
     "storage-refuses",
     "vm-backup-failed",
     "vm-backup-overdue",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster_model::cluster::alert::{self, AlertDescription};
 use cluster_model::{ClusterState, Liveness, Node, counted};
+use host_util::file_fault::FileFault;
 
 use super::soft_state::SoftState;
 
@@ -14,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 39] = [
+pub const KINDS: [&str; 40] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
@@ -47,6 +48,7 @@ pub const KINDS: [&str; 39] = [
     "rule-violated",
     "scheduled-snapshot-failed",
     "scheduled-vm-absent",
+    "storage-fault",
     "storage-refuses",
     "token-ends",
     "uplink-down",
@@ -85,7 +87,7 @@ pub fn current(state: &ClusterState, soft: &SoftState) -> Vec<AlertDescription> 
     }
     let suspects = up().filter_map(|node| suspicion(state, soft, node));
     alerts.extend(suspects.map(|text| new("node-suspect", text)));
-    alerts.extend(storage_refusals(state, soft).map(|text| new("storage-refuses", text)));
+    alerts.extend(storage_refusals(state, soft).map(|(kind, text)| new(kind, text)));
     alerts.extend(alert::of_state(state));
     let retries = up().filter_map(|node| soft.retry_alert(state, node.id));
     alerts.extend(retries.map(|text| new("operation-failing", text)));
@@ -120,22 +122,57 @@ fn suspicion(state: &ClusterState, soft: &SoftState, node: &Node) -> Option<Stri
     Some(text)
 }
 
-fn storage_refusals(state: &ClusterState, soft: &SoftState) -> impl Iterator<Item = String> {
+fn storage_refusals(
+    state: &ClusterState,
+    soft: &SoftState,
+) -> impl Iterator<Item = (&'static str, String)> {
     let mut waiting: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for vm in state.vms.values() {
         if let Some(says) = soft.storage_says(state, vm) {
             waiting.entry(says).or_default().push(vm.name.as_str());
         }
     }
-    waiting.into_iter().map(|(says, names)| match names.len() {
-        1 => format!("{says}; waiting: {}", names[0]),
-        count => format!("{says}; waiting: {} and {} more", names[0], count - 1),
-    })
+    waiting
+        .into_iter()
+        .map(|(says, names)| storage_alert(&says, &names))
+}
+
+/// Returns the kind and the message for the VMs that wait for one reason.
+fn storage_alert(says: &str, names: &[&str]) -> (&'static str, String) {
+    let vm = names[0];
+    let text = match names.len() {
+        1 => format!("{says}; waiting: {vm}"),
+        count => format!("{says}; waiting: {vm} and {} more", count - 1),
+    };
+    let remedy = match FileFault::named_in(says) {
+        None => return ("storage-refuses", text),
+        Some(FileFault::Limit) => {
+            format!("to move the disks: clusterctl vm move-storage {vm} --to-volume VOLUME")
+        }
+        // A move would have to read the file.
+        Some(_) => format!(
+            "if the file is lost, run `clusterctl vm stop {vm} --force` and restore a backup"
+        ),
+    };
+    ("storage-fault", format!("{text}; {remedy}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::KINDS;
+    use super::{FileFault, KINDS, storage_alert};
+
+    #[test]
+    fn a_fault_that_no_retry_cures_has_its_own_alert_and_remedy() {
+        for (fault, remedy) in [
+            (FileFault::Limit, "vm move-storage db"),
+            (FileFault::Damaged, "restore a backup"),
+            (FileFault::Blocked, "exclude the share"),
+        ] {
+            let (kind, text) = storage_alert(&format!("volume a: {fault}"), &["db"]);
+            assert!(kind == "storage-fault" && text.contains(remedy), "{text}");
+        }
+        assert_eq!(storage_alert("a is full", &["db"]).0, "storage-refuses");
+    }
 
     #[test]
     fn the_manual_explains_every_kind_of_alert() {

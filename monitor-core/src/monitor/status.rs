@@ -3,6 +3,7 @@
 use cluster_model::MonitorPhase;
 use cluster_model::node::phase::Phase;
 use cluster_model::replicated::state::Device;
+use host_util::file_fault::FileFault;
 use migration_core::{
     CopyStage, CopyStatus, PostCopyStatus, ReceiveStage, ReceiveStatus, SendStage, SendStatus,
 };
@@ -122,6 +123,10 @@ impl Monitor {
             .map(|disk| disk.watch().borrow().state.clone())
             .find_map(|state| match state {
                 DiskState::Stalled { reason, .. } => Some(reason),
+                DiskState::NeedsRekey { reason, .. } => {
+                    let reason = reason.to_string();
+                    FileFault::named_in(&reason).is_some().then_some(reason)
+                }
                 _ => None,
             })
     }

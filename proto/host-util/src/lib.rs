@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`lock`] | Locking that ignores poisoning |
 //! | [`error_chain`] | An error with its causes |
+//! | [`file_fault`] | A file server's failures that no retry cures |
 //! | [`atomic_file`] | Crash-safe file replacement |
 //! | [`clock`] | Host clocks, which tests can shift |
 //! | [`core_dump`] | Disables core dumps |
@@ -19,6 +20,7 @@ pub mod clock;
 pub mod core_dump;
 pub mod error_chain;
 pub mod failpoint;
+pub mod file_fault;
 pub mod guests;
 pub mod lock;
 mod task;

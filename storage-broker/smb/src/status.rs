@@ -1,19 +1,31 @@
 //! What the server's status codes mean. MS-ERREF 2.3.1 lists them.
 
+use host_util::file_fault::FileFault;
 use session_store::StoreError;
+use smb2::types::Command;
 use smb2::types::status::NtStatus;
 
 const INVALID_HANDLE: NtStatus = NtStatus(0xC000_0008);
+const NONEXISTENT_SECTOR: NtStatus = NtStatus(0xC000_0015);
+const DISK_CORRUPT_ERROR: NtStatus = NtStatus(0xC000_0032);
+const DATA_ERROR: NtStatus = NtStatus(0xC000_003E);
+const CRC_ERROR: NtStatus = NtStatus(0xC000_003F);
 const QUOTA_EXCEEDED: NtStatus = NtStatus(0xC000_0044);
 const NO_SUCH_USER: NtStatus = NtStatus(0xC000_0064);
 const WRONG_PASSWORD: NtStatus = NtStatus(0xC000_006A);
+const DEVICE_DATA_ERROR: NtStatus = NtStatus(0xC000_009C);
 const MEDIA_WRITE_PROTECTED: NtStatus = NtStatus(0xC000_00A2);
 const FILE_FORCED_CLOSED: NtStatus = NtStatus(0xC000_00B6);
+const FILE_CORRUPT_ERROR: NtStatus = NtStatus(0xC000_0102);
 const NAME_TOO_LONG: NtStatus = NtStatus(0xC000_0106);
 const LOGON_TYPE_NOT_GRANTED: NtStatus = NtStatus(0xC000_015B);
+const MFT_TOO_FRAGMENTED: NtStatus = NtStatus(0xC000_0304);
 const NTLM_BLOCKED: NtStatus = NtStatus(0xC000_0418);
+const DATA_CHECKSUM_ERROR: NtStatus = NtStatus(0xC000_0470);
 const DISK_QUOTA_EXCEEDED: NtStatus = NtStatus(0xC000_0802);
 const FILE_TOO_LARGE: NtStatus = NtStatus(0xC000_0904);
+const VIRUS_INFECTED: NtStatus = NtStatus(0xC000_0906);
+const VIRUS_DELETED: NtStatus = NtStatus(0xC000_0907);
 
 pub(crate) const READ_ONLY: &str =
     "the SMB share is read-only for this account; allow it to write the share";
@@ -67,8 +79,34 @@ pub(crate) fn is_unsupported(status: NtStatus) -> bool {
     )
 }
 
+/// Classifies the statuses that no retry cures, and that are not about space, names or permissions.
+fn fault(status: NtStatus) -> Option<FileFault> {
+    match status {
+        NtStatus::FILE_SYSTEM_LIMITATION | MFT_TOO_FRAGMENTED | FILE_TOO_LARGE => {
+            Some(FileFault::Limit)
+        }
+        FILE_CORRUPT_ERROR | DISK_CORRUPT_ERROR | DATA_CHECKSUM_ERROR | DATA_ERROR | CRC_ERROR
+        | DEVICE_DATA_ERROR | NONEXISTENT_SECTOR => Some(FileFault::Damaged),
+        VIRUS_INFECTED | VIRUS_DELETED => Some(FileFault::Blocked),
+        _ => is_unsupported(status).then_some(FileFault::Limit),
+    }
+}
+
 /// Translates the failure of a request on the file at `path`.
-pub(crate) fn file_error(status: NtStatus, path: &str, is_share_writable: bool) -> StoreError {
+pub(crate) fn file_error(
+    command: Command,
+    status: NtStatus,
+    path: &str,
+    is_share_writable: bool,
+) -> StoreError {
+    if let Some(fault) = fault(status) {
+        let text = format!("the SMB server failed a request for `{path}` with {status}: {fault}");
+        return match (fault, command) {
+            // A new size is refused for good. A guest's request waits instead, so that a storage move can complete it.
+            (FileFault::Limit, Command::SetInfo) => StoreError::Invalid(text),
+            _ => StoreError::Unavailable(text),
+        };
+    }
     let read_only = || StoreError::ReadOnly(READ_ONLY.into());
     match status {
         NtStatus::OBJECT_NAME_NOT_FOUND
@@ -98,7 +136,7 @@ pub(crate) fn file_error(status: NtStatus, path: &str, is_share_writable: bool) 
         }
         NtStatus::FILE_IS_A_DIRECTORY => StoreError::Invalid(format!("`{path}` is a directory")),
         NtStatus::NOT_A_DIRECTORY => StoreError::Invalid(format!("`{path}` is not a directory")),
-        NtStatus::INVALID_PARAMETER | FILE_TOO_LARGE => StoreError::Invalid(format!(
+        NtStatus::INVALID_PARAMETER => StoreError::Invalid(format!(
             "the SMB server does not support this size or offset in `{path}` ({status})"
         )),
         _ => StoreError::Unavailable(format!(
@@ -136,5 +174,36 @@ pub(crate) fn found<T>(result: session_store::Result<T>) -> session_store::Resul
     match result {
         Err(StoreError::NotFound) => Ok(None),
         other => other.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_and_names_a_fault_that_no_retry_cures() {
+        for (status, expected) in [
+            (NtStatus::FILE_SYSTEM_LIMITATION, Some(FileFault::Limit)),
+            (FILE_TOO_LARGE, Some(FileFault::Limit)),
+            (NtStatus::NOT_SUPPORTED, Some(FileFault::Limit)),
+            (FILE_CORRUPT_ERROR, Some(FileFault::Damaged)),
+            (DATA_CHECKSUM_ERROR, Some(FileFault::Damaged)),
+            (VIRUS_INFECTED, Some(FileFault::Blocked)),
+            (NtStatus::INSUFFICIENT_RESOURCES, None),
+            (NtStatus::INTERNAL_ERROR, None),
+        ] {
+            let error = file_error(Command::Write, status, "a", true);
+            assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
+            assert_eq!(FileFault::named_in(&error.to_string()), expected, "{error}");
+        }
+    }
+
+    #[test]
+    fn a_size_beyond_a_limit_is_not_retried() {
+        for status in [NtStatus::FILE_SYSTEM_LIMITATION, FILE_TOO_LARGE] {
+            let error = file_error(Command::SetInfo, status, "a", true);
+            assert!(matches!(error, StoreError::Invalid(_)), "{error}");
+        }
     }
 }

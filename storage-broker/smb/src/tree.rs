@@ -114,7 +114,12 @@ impl Tree {
     pub(crate) fn check(&self, reply: &Frame, path: &SharePath) -> Result<()> {
         match reply.header.status {
             NtStatus::SUCCESS => Ok(()),
-            status => Err(status::file_error(status, path.as_str(), self.is_writable)),
+            status => Err(status::file_error(
+                reply.header.command,
+                status,
+                path.as_str(),
+                self.is_writable,
+            )),
         }
     }
 }

@@ -6,7 +6,8 @@ mod directory;
 mod domain;
 mod site;
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
@@ -79,11 +80,12 @@ impl Samba {
         );
         site.write("smb.conf", &config);
         site.write("delay.c", include_str!("samba/delay.c"));
+        site.write("fault.c", include_str!("samba/fault.c"));
         host::run(
             Command::new("cc")
                 .args(["-shared", "-fPIC", "-o", &site.file("delay.so")])
                 .arg(format!("-DSITE=\"{}\"", site.file("")))
-                .args([&site.file("delay.c"), "-ldl"]),
+                .args([&site.file("delay.c"), &site.file("fault.c"), "-ldl"]),
         );
         let mut samba = Samba {
             server: None,
@@ -177,6 +179,18 @@ impl Samba {
         self.site.write("delay.new", &delay.as_millis().to_string());
         let renamed = std::fs::rename(self.site.file("delay.new"), self.site.file("delay"));
         renamed.expect("the delay's file");
+    }
+
+    /// Answers with an NT status whenever the server makes `call`, which is `pwrite` or `fsync`, on `file`.
+    pub fn set_fault(&self, call: &str, file: &Path, status: u32) {
+        let inode = file.metadata().expect("the failing file").ino();
+        self.site
+            .write("fault", &format!("{call} {inode} {status}"));
+    }
+
+    /// Undoes [`Samba::set_fault`].
+    pub fn clear_fault(&self) {
+        self.site.write("fault", "");
     }
 
     /// Whether a write has begun to wait since [`Samba::set_write_delay`].

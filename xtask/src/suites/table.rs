@@ -77,6 +77,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::remotes",
         "tests/tests/field::remotes::vm_moves_with_its_disks_and_snapshots",
         "!tests/tests/field::scheduling",
+        "!tests/tests/field::sessions::file_faults",
         "!tests/tests/field::sick_hosts",
         "!tests/tests/field::site_changes",
         "!tests/tests/field::snapshot_merges",

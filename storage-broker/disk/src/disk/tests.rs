@@ -396,6 +396,21 @@ async fn full_volume_stalls_and_resumes() {
 }
 
 #[tokio::test]
+async fn a_file_size_limit_is_named_as_a_fault() {
+    use host_util::file_fault::FileFault;
+
+    let server = server().await;
+    let disk = disk(&server).await;
+    server.behavior(Behavior::Refuse(nfsstat3::NFS3ERR_FBIG));
+    let _write = spawn_write(&disk, 0, 1);
+    let state = state(&disk, "stalled", |s| matches!(s, DiskState::Stalled { .. })).await;
+    let DiskState::Stalled { reason, .. } = state else {
+        unreachable!("waited for it")
+    };
+    assert_eq!(FileFault::named_in(&reason), Some(FileFault::Limit));
+}
+
+#[tokio::test]
 async fn full_volume_returns_only_refused_writes() {
     let server = server().await;
     let disk = disk(&server).await;

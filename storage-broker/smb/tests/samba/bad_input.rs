@@ -102,6 +102,33 @@ fn ntfs_gets_a_warning() {
 }
 
 #[test]
+fn a_file_at_a_limit_stays_readable_and_names_the_cause() {
+    with_samba(&[], async |samba| {
+        let session = connect(samba).await;
+        let file = new_locked(&*session, DISK).await;
+        file.write(0, block(1)).await.unwrap();
+        samba.set_fault("pwrite", &samba.path().join(DISK), 0xC000_0427);
+        assert_fails!(file.write(0, block(2)).await, Unavailable, "a limit");
+        assert_eq!(file.read(0, 4096).await.unwrap(), block(1));
+        samba.set_fault("fsync", &samba.path().join(DISK), 0xC000_0427);
+        assert_fails!(file.flush().await, Lost, "a limit");
+    });
+}
+
+#[test]
+fn a_compound_that_also_fails_in_parts_leaves_the_file_closed() {
+    with_samba(&[], async |samba| {
+        let (session, name) = (connect(samba).await, ".baton-shared");
+        session.write_shared(name, 0, block(1)).await.unwrap();
+        samba.set_fault("pwrite", &samba.path().join(name), 0xC000_00E5);
+        let written = session.write_shared(name, 0, block(2)).await;
+        assert_fails!(written, Unavailable, "INTERNAL_ERROR");
+        // The server would refuse to replace an open file.
+        put(&*session, name, block(3), true).await.unwrap();
+    });
+}
+
+#[test]
 fn old_protocols_are_refused() {
     with_samba(&["server max protocol = SMB2_10"], async |samba| {
         assert_fails!(connect_with(config(samba)).await, Invalid, "only SMB 2");

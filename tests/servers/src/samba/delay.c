@@ -10,6 +10,9 @@
 #define DELAYED_BYTES_MIN 4096
 #define STEP_MS 5
 
+/* In fault.c. */
+int baton_fails(const char *call, int file);
+
 static long delay_ms(void) {
     char text[24] = {0};
     int file = open(SITE "delay", O_RDONLY);
@@ -29,7 +32,7 @@ ssize_t pwrite64(int file, const void *data, size_t length, off64_t offset) {
             close(creat(SITE "delayed", 0666));
         usleep(STEP_MS * 1000);
     }
-    return original(file, data, length, offset);
+    return baton_fails("pwrite", file) ? -1 : original(file, data, length, offset);
 }
 
 ssize_t pwrite(int file, const void *data, size_t length, off_t offset) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use host_util::file_fault::FileFault;
 use host_util::lock::MutexExt;
 
 use super::journal::Change;
@@ -50,7 +51,14 @@ impl Link {
             match failure {
                 Failure::Refused(_) => self.needs_rekey(token, refused(Status::NFS3ERR_ACCES)),
                 Failure::NotFound => self.needs_rekey(token, refused(Status::NFS3ERR_STALE)),
-                Failure::Lost(why) => self.needs_rekey(token, RekeyReason::ConnectionLost { why }),
+                Failure::Lost(why) => {
+                    // A failed flush ends the session, and a re-key does not cure its cause.
+                    if FileFault::named_in(&why).is_some() {
+                        let reason = format!("volume {}: {why}", self.volume);
+                        drop(stall.replace(self.stall(reason, false)));
+                    }
+                    self.needs_rekey(token, RekeyReason::ConnectionLost { why });
+                }
                 Failure::Invalid(reason) if is_guests => return Err(DiskError::Failed { reason }),
                 _ if is_write && is_guests && self.gives_back() => {
                     return Err(DiskError::GivenBack);

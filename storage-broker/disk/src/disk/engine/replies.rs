@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant as Clock;
 
+use host_util::file_fault::FileFault;
 use host_util::lock::MutexExt;
 use tokio::time::Instant;
 
@@ -43,6 +44,9 @@ fn recovery_for(error: &NfsError, volume: &str) -> Recovery {
             Status::NFS3ERR_DQUOT => Recovery::Stall(format!(
                 "a quota on volume {volume} is exhausted: raise it, and I/O resumes automatically"
             )),
+            Status::NFS3ERR_FBIG | Status::NFS3ERR_NOTSUPP => {
+                Recovery::Stall(format!("volume {volume}: {error}: {}", FileFault::Limit))
+            }
             Status::NFS3ERR_ROFS => Recovery::Stall(format!(
                 "volume {volume} is exported read-only: export it read-write, and I/O resumes automatically"
             )),
