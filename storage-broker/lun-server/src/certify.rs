@@ -82,9 +82,7 @@ impl Certificate {
         data.fill(0xa5);
         let attempts: [(&str, &dyn Fn() -> io::Result<()>); 2] = [
             ("writes", &|| array.write_at(&data, SCRATCH_OFFSET)),
-            ("zeroing and discards", &|| {
-                array.zero(SCRATCH_OFFSET, BYTES as u64)
-            }),
+            ("zeroing", &|| array.zero(SCRATCH_OFFSET, BYTES as u64)),
         ];
         for (what, attempt) in attempts {
             let is_refused = match attempt() {
@@ -95,6 +93,19 @@ impl Certificate {
                 is_refused,
                 &format!("the array refuses the {what} of an evicted host"),
             );
+        }
+        let what = "the array refuses the UNMAP of an evicted host";
+        match array.unmap(SCRATCH_OFFSET, BYTES as u64) {
+            Ok(false) => self.note(
+                "note",
+                "the device has no UNMAP, so deleting frees no space in the array",
+            ),
+            Err(error) if !is_conflict(&error) => {
+                self.note("skip", &format!("testing UNMAP, which failed: {error}"))
+            }
+            result => {
+                self.check(result.is_err(), what);
+            }
         }
         Ok(())
     }

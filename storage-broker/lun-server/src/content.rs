@@ -11,7 +11,7 @@ use lun_layout::{
 };
 use uuid::Uuid;
 
-use crate::error::Result;
+use crate::error::{Result, ServerError};
 
 /// The name of a file on the LUN until it is complete. No published file can have it.
 const DRAFT_NAME: &str = ".baton-draft";
@@ -166,6 +166,16 @@ impl Content {
                 Ok(SegmentSet::default())
             }
             segments => Ok(to_set(segments?)),
+        }
+    }
+
+    /// Returns segments to a thin array. A failure must not keep them from the volume.
+    pub(crate) fn unmap(&self, segments: &SegmentSet) {
+        if let Content::Layout(lun) = self
+            && let Err(error) = lun.unmap(segments.iter().map(Segment))
+        {
+            let error = ServerError::from(error);
+            tracing::warn!(%error, "cannot return free space to the array");
         }
     }
 

@@ -137,7 +137,7 @@ impl Gate {
         }
     }
 
-    fn pass(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fn pass<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let settle = {
             let mut state = self.state.locked();
             if !state.is_open && !self.runtime.omits(Safeguard::GateRefuses) {
@@ -154,7 +154,7 @@ impl Gate {
                 false
             }
             Err(error) => error.kind() != io::ErrorKind::StorageFull,
-            Ok(()) => false,
+            Ok(_) => false,
         };
         // The next write to the same place may follow at once, so no copy of this one may land after the report.
         if has_failed || self.may_have_repeated(began) {
@@ -187,6 +187,10 @@ impl Device for Gate {
 
     fn zero(&self, offset: u64, length: u64) -> io::Result<()> {
         self.pass(|| self.array.zero(offset, length))
+    }
+
+    fn unmap(&self, offset: u64, length: u64) -> io::Result<bool> {
+        self.pass(|| self.array.unmap(offset, length))
     }
 
     fn flush(&self) -> io::Result<()> {

@@ -14,7 +14,7 @@ use storage_disk::volume::{LunUrl, device_id};
 
 use crate::array::{Array, Attach, Registrations};
 use crate::error::{Result, ServerError};
-use crate::scsi::{ScsiPath, is_conflict};
+use crate::scsi::{ScsiPath, discard, is_conflict};
 
 /// A volume's device on this host.
 #[derive(Clone, Debug)]
@@ -357,6 +357,15 @@ impl Device for OpenDevice {
 
     fn zero(&self, offset: u64, length: u64) -> io::Result<()> {
         self.data.zero(offset, length)
+    }
+
+    // Linux punches a hole in a SCSI disk only if the array promises that it reads as zeroes.
+    fn unmap(&self, offset: u64, length: u64) -> io::Result<bool> {
+        if self.metadata.is_file() {
+            self.data.unmap(offset, length)
+        } else {
+            discard(&self.data, offset, length)
+        }
     }
 
     // An array refuses SYNCHRONIZE CACHE from a host that is not registered.

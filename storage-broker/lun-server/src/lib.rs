@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `error` | Errors, and their replies to clients |
 //! | `runtime` | Time, tasks, threads and random numbers |
-//! | `scsi` | Persistent reservation commands on one path |
+//! | `scsi` | Persistent reservation commands on one path, and UNMAP |
 //! | `array` | The interface to a device and its reservations |
 //! | `host_device` | A device of this host: its identity and its paths |
 //! | `gate` | Ends all writes under one key |

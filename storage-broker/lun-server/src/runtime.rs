@@ -63,6 +63,8 @@ pub enum Safeguard {
     GrantsOnce,
     /// The LUN records each file's token, and refuses an older one.
     TokensOnLun,
+    /// A holder unmaps no segment after it has reported it as free, even if the report seemed to fail.
+    ReportEndsUnmap,
 }
 
 /// The runtime of every real server.

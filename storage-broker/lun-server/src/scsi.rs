@@ -3,6 +3,8 @@
 //! The kernel's `IOC_PR_*` calls would register all paths of a multipath device or none, and older kernels cannot read
 //! keys with them.
 
+#[allow(unsafe_code, reason = "the BLKDISCARD ioctl")]
+mod discard;
 #[allow(unsafe_code, reason = "the SG_IO ioctl")]
 mod sg_io;
 
@@ -13,6 +15,7 @@ use std::path::Path;
 
 use cluster_model::storage::lun::HostKey;
 
+pub(crate) use self::discard::discard;
 use self::sg_io::{Completion, Transfer};
 
 const INQUIRY: u8 = 0x12;

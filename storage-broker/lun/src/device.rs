@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::ops::{Deref, DerefMut};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 
 use rustix::fs::{FallocateFlags, OFlags};
@@ -26,6 +27,11 @@ pub trait Device: Send + Sync {
 
     /// Makes a range read as zeroes, and deallocates it if the storage can.
     fn zero(&self, offset: u64, length: u64) -> io::Result<()>;
+
+    /// Lets thin storage deallocate a range, whose contents are then undefined. Returns `false` if it has no such command.
+    fn unmap(&self, _offset: u64, _length: u64) -> io::Result<bool> {
+        Ok(false)
+    }
 
     /// Makes the completed writes of every host durable.
     fn flush(&self) -> io::Result<()>;
@@ -104,6 +110,12 @@ impl DirectFile {
     }
 }
 
+impl AsFd for DirectFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
 fn is_aligned(memory: &[u8]) -> bool {
     memory.as_ptr().addr().is_multiple_of(PAGE_BYTES)
 }
@@ -150,6 +162,15 @@ impl Device for DirectFile {
             }
         }
         self.write_zeroes(offset, length)
+    }
+
+    fn unmap(&self, offset: u64, length: u64) -> io::Result<bool> {
+        let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        match rustix::fs::fallocate(&self.file, mode, offset, length) {
+            Ok(()) => Ok(true),
+            Err(Errno::OPNOTSUPP) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn flush(&self) -> io::Result<()> {

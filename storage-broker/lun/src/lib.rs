@@ -88,7 +88,7 @@
 //! | First write to a block | Write into a zeroed slot. The next flush writes the entry; either without the other reads as a hole |
 //! | Extend | Write the full record, zero a segment and write its record, flush, write the link, flush |
 //! | Change of writer | Record the token, flush. Before the first allocation, zero the free slots and flush |
-//! | Delete | Mark the head, flush |
+//! | Delete | Mark the head, flush. The segments may then be unmapped |
 //! | Read on another host | Reread the end of the chain, read the data, check that the file still has that chain |
 //!
 //! Entries never change. A migration's destination can therefore load the map early, and reads only its end at the cutover.

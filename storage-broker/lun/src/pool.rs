@@ -11,6 +11,9 @@ use crate::lun::Lun;
 use crate::reader::Reader;
 use crate::record::{Record, Role};
 
+/// The segments in one request to unmap. Linux zeroes no new segment on the device meanwhile.
+const UNMAP_SEGMENTS_MAX: usize = 8;
+
 /// A set of granted segments, which its clones share.
 #[derive(Clone, Debug, Default)]
 pub struct Pool(Arc<Mutex<BTreeSet<Segment>>>);
@@ -64,6 +67,21 @@ impl Lun {
         // A power loss must not undo the records on which the result depends.
         self.device.flush()?;
         Ok(unused)
+    }
+
+    /// Returns segments that have left their file to a thin array. They must not be granted before the call has ended.
+    pub fn unmap(&self, segments: impl IntoIterator<Item = Segment>) -> Result<()> {
+        let offsets = Vec::from_iter(segments.into_iter().map(Segment::data_offset));
+        let adjacent = offsets.chunk_by(|a, b| a + SEGMENT_BYTES == *b);
+        for run in adjacent.flat_map(|it| it.chunks(UNMAP_SEGMENTS_MAX)) {
+            if !self
+                .device
+                .unmap(run[0], run.len() as u64 * SEGMENT_BYTES)?
+            {
+                break;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn prepare(&self, segment: Segment, record: Option<&Record>) -> Result<()> {

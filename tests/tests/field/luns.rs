@@ -1,7 +1,7 @@
 //! A `lun:` volume on a file, which has the layout and the locks of a real one but no fence. See also `tests/san`.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -111,6 +111,26 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
     }
     cluster.does("vm prepare more").await?;
     lun.check().await?.ended(0).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purged_disk_returns_its_space_to_the_array() -> anyhow::Result<()> {
+    let lun = Lun::new(512)?;
+    let cluster = start(1, &lun).await?;
+    cluster
+        .does("vm create db --no-start --disk san:1MiB --disk san:8MiB")
+        .await?;
+    let (_export, disk) = export(&cluster, &lun.folder.path().join("db.nbd")).await?;
+    for number in 0..8 {
+        disk.write(number * MIB, vec![1; MIB as usize].into())
+            .await?;
+    }
+    disk.flush().await?;
+    cluster.does("vm stop db").await?;
+    cluster.does("-y vm delete db --purge").await?;
+    let is_freed = async || Ok((lun.file.metadata()?.blocks() * 512 < 4 * MIB).then_some(()));
+    wait_until("the array's space", is_freed).await?;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -187,10 +187,16 @@ impl Session {
         self.may_omit_drain(Safeguard::DrainBeforeDelete, file);
         let state = self.end_turn(file, known.held_since).await;
         let deleted = self.work(move |content| {
-            let _state = state;
-            content.delete(file)
+            let segments = content.delete(file)?;
+            if !state.is_reported {
+                content.unmap(&segments);
+            }
+            Ok((state, segments))
         });
-        let mut pages: Vec<_> = deleted.await?.pages().collect();
+        let (mut state, segments) = deleted.await?;
+        state.is_reported = !self.runtime.omits(Safeguard::ReportEndsUnmap);
+        drop(state);
+        let mut pages: Vec<_> = segments.pages().collect();
         self.gate.settled().await;
         let last = pages.pop().unwrap_or_default();
         for (segments, is_last) in pages

@@ -39,6 +39,9 @@ pub(super) struct Holding {
     open: Option<(HeldFile, LogIndex, Token)>,
     /// The last turn that this host has offered to end. It writes nothing more in it, even if the offer was lost.
     ended: LogIndex,
+    /// Whether this host may have reported the file's deletion. A report that seemed to fail can free the segments at
+    /// any time, so they are not unmapped again.
+    pub(super) is_reported: bool,
 }
 
 /// The right to write a file during one request.

@@ -139,6 +139,13 @@ impl Device for Array {
         state.change(zeroes)
     }
 
+    /// Leaves garbage, as an array may.
+    fn unmap(&self, offset: u64, length: u64) -> io::Result<bool> {
+        let starts = (offset..offset + length).step_by(1 << 20);
+        let garbage = starts.map(|at| (at, [0xdd; 512]));
+        self.request(offset, length).change(garbage).map(|()| true)
+    }
+
     fn flush(&self) -> io::Result<()> {
         let mut state = self.state();
         state.change([]).map(|()| state.unflushed.clear())

@@ -112,7 +112,9 @@ impl History {
                 self.add(id);
             }
             Request::Delete(id) => {
-                pool.grant(lun.delete(id, TOKEN)?);
+                let segments = lun.delete(id, TOKEN)?;
+                lun.unmap(segments.clone())?;
+                pool.grant(segments);
                 self.files.retain(|it| it.0 != id);
             }
             Request::Flush(id) => {

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::process::Command;
 use std::sync::Arc;
 
-use lun_layout::{Attributes, BlockSize, Device, DirectFile, LunError, SEGMENT_BYTES, Writer};
+use lun_layout::{
+    Attributes, BlockSize, Device, DirectFile, LunError, SEGMENT_BYTES, Segment, Writer,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -129,6 +131,19 @@ fn a_reader_never_returns_the_data_of_a_later_file() {
     assert_eq!(byte, [0]);
     assert_fails!(lun.delete(file, TOKEN), LunError::NotFound);
     assert_eq!(lun.scan().unwrap().files.len(), 1);
+}
+
+#[test]
+fn unmapping_spares_the_files_and_tables_between_segments() {
+    let array = Array::new(8195, 512);
+    let host = Host::format(&array);
+    let [first, kept] = [(); 2].map(|()| host.disk(1).0);
+    host.lun.delete(first, TOKEN).unwrap();
+    let before = array.state().sectors.len();
+    host.lun.unmap([0, 2, 8191, 8192].map(Segment)).unwrap();
+    assert_eq!(array.state().sectors.len(), before + 4 * 32 - 1);
+    assert_eq!(byte_at(&mut host.reader(kept), 0), 1);
+    assert_eq!(host.lun.reclaim([Segment(8192)]).unwrap(), [Segment(8192)]);
 }
 
 #[test]

@@ -236,6 +236,12 @@ impl Fixture for Luns {
                     !self.is_whole,
                     "{tested:?}"
                 );
+                if matches!(self.target, Target::Mock(_)) && !self.is_whole {
+                    assert!(
+                        tested.report.contains("ok   the array refuses the UNMAP"),
+                        "{tested:?}"
+                    );
+                }
                 tested
             }
         }

@@ -34,6 +34,9 @@
 #define FIRST_NODE_FD 900
 #define MAJOR 4000
 #define SECTOR_BYTES 512
+#ifndef BLKDISCARD
+#define BLKDISCARD _IO(0x12, 119)
+#endif
 
 enum { READ_16 = 0x88, WRITE_16 = 0x8a, SYNCHRONIZE_CACHE_16 = 0x91, WRITE_SAME_16 = 0x93 };
 enum { GOOD = 0, CHECK_CONDITION = 2, RESERVATION_CONFLICT = 0x18, TIMED_OUT = 0xff };
@@ -162,6 +165,8 @@ static long emulate(int call, int node, long second, long third, long fourth) {
     case SYS_fdatasync: return block_io(node, SYNCHRONIZE_CACHE_16, NULL, 0, 0);
     }
     if ((unsigned)second == SG_IO) return pass_through(node, (sg_io_hdr_t *)third);
+    if ((unsigned)second == BLKDISCARD)
+        return block_io(node, WRITE_SAME_16, NULL, ((uint64_t *)third)[0], ((uint64_t *)third)[1]);
     if ((unsigned)second != BLKSSZGET) return -ENOTTY;
     *(int *)third = SECTOR_BYTES;
     return 0;

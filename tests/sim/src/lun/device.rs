@@ -31,10 +31,13 @@ impl World {
     /// Finds the right under which a host believes that it makes a change.
     fn attribute(&self, host: usize, change: Change) -> Write {
         let (view, origin) = (self.hosts[host].view(), self.origin.get());
-        // A creation or deletion names no file, and writes only to the file's first segment.
+        // Work without a request writes to a file's first segment, or to one whose record names the file.
         let file = match origin {
             Some(origin) => view.file(origin.target.file),
-            None => change.segment().and_then(|it| view.files.get(&it)),
+            None => change.segment().and_then(|it| {
+                let named = self.layout.borrow().named_by(it);
+                view.files.get(&it).or_else(|| view.file(named?))
+            }),
         };
         Write {
             key: self.hosts[host].process().key.get(),
@@ -86,6 +89,13 @@ impl Device for SimulatedDevice {
 
     fn zero(&self, offset: u64, _: u64) -> io::Result<()> {
         self.submit(Change::Zero(layout::segment_at(offset)))
+    }
+
+    fn unmap(&self, offset: u64, length: u64) -> io::Result<bool> {
+        for segment in layout::segment_at(offset)..layout::segment_at(offset + length) {
+            self.submit(Change::Unmap(segment))?;
+        }
+        Ok(true)
     }
 
     fn flush(&self) -> io::Result<()> {

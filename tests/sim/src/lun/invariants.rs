@@ -146,6 +146,7 @@ impl World {
             (Change::Format(segments, _), _) => {
                 segments.clone().any(|it| layout.user_of(it).is_some())
             }
+            (Change::Unmap(segment), _) => layout.user_of(*segment).is_some(),
             (_, Some(segment)) => layout
                 .user_of(segment)
                 .zip(file)
@@ -153,7 +154,8 @@ impl World {
             (_, None) => false,
         };
         let is_deleted = file.is_some_and(|it| layout.is_deleted(it));
-        if !self.has_right(write) || (is_deleted && !write.change.is_deletion()) {
+        let is_cleanup = write.change.is_deletion() || matches!(write.change, Change::Unmap(_));
+        if !self.has_right(write) || (is_deleted && !is_cleanup) {
             return Some(Invariant::OneWriter);
         }
         is_foreign.then_some(Invariant::SegmentsHaveOneUse)

@@ -77,6 +77,7 @@ pub(super) enum Change {
     Format(Range<u32>, Bytes),
     Record(u32, Option<Record>, Bytes),
     Zero(u32),
+    Unmap(u32),
     Data(u32),
 }
 
@@ -138,9 +139,10 @@ impl Change {
     /// Returns the segment, if the change is one of a file.
     pub(super) fn segment(&self) -> Option<u32> {
         match *self {
-            Change::Record(segment, ..) | Change::Zero(segment) | Change::Data(segment) => {
-                Some(segment)
-            }
+            Change::Record(segment, ..)
+            | Change::Zero(segment)
+            | Change::Unmap(segment)
+            | Change::Data(segment) => Some(segment),
             Change::Label(_) | Change::Format(..) => None,
         }
     }
@@ -187,6 +189,11 @@ impl Layout {
     pub(super) fn is_deleted(&self, file: LunFileId) -> bool {
         let head = self.records.get(&file.head);
         head.is_some_and(|it| it.file == file && it.kind == DELETED_HEAD)
+    }
+
+    /// Returns the file that a segment's record names, even if no chain reaches it.
+    pub(super) fn named_by(&self, segment: u32) -> Option<LunFileId> {
+        self.records.get(&segment).map(|it| it.file)
     }
 
     pub(super) fn user_of(&self, segment: u32) -> Option<LunFileId> {

@@ -41,6 +41,8 @@ pub enum Mutant {
     CoordinatorIgnoresToken,
     /// A holder deletes a file with writes in flight.
     DeletesWithoutDrain,
+    /// A holder unmaps a deleted file's segments again after its report has seemed to fail.
+    UnmapsAfterReport,
     /// A scan does not wait for accepted writes.
     ScansWithoutSettle,
     /// A host adds the last grant to its pool again.
@@ -79,6 +81,7 @@ impl Mutant {
             Mutant::UnlocksWithoutDrain => Safeguard::DrainBeforeUnlock,
             Mutant::RekeysWithoutDrain => Safeguard::DrainBeforeRekey,
             Mutant::DeletesWithoutDrain => Safeguard::DrainBeforeDelete,
+            Mutant::UnmapsAfterReport => Safeguard::ReportEndsUnmap,
             Mutant::WritesAfterUnlock => Safeguard::OfferEndsTurn,
             Mutant::AcceptsGrantTwice => Safeguard::GrantsOnce,
             Mutant::LockLowersToken => Safeguard::TokensOnLun,
