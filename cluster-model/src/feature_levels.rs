@@ -196,6 +196,9 @@ pub(crate) const QUALIFIED_UUIDS: u32 = 4;
 /// Hosts can share a LUN ([`crate::storage::lun`]).
 pub const LUNS: u32 = 4;
 
+/// A file on a LUN releases the segments that discards have emptied.
+pub(crate) const LUN_TRIMS: u32 = 5;
+
 /// Volumes can be SMB shares and RBD pools, which have accounts.
 pub const STORAGE_ACCOUNTS: u32 = 4;
 

@@ -4,6 +4,7 @@ mod duties;
 mod files;
 mod liveness;
 mod locks;
+mod trims;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,6 +16,7 @@ use lun_layout::{Pool, Segment};
 use tokio::sync::{Notify, Semaphore, watch};
 
 pub(crate) use self::locks::Slot;
+use self::trims::Released;
 use crate::array::Array;
 use crate::content::{Content, to_set};
 use crate::error::{Result, ServerError};
@@ -42,6 +44,8 @@ pub(crate) struct Session {
     pool_shrank: Notify,
     /// The last turn as keeper in which this host has grown the LUN, and the result. Locked while it writes.
     grown: Arc<tokio::sync::Mutex<Option<(LogIndex, u32)>>>,
+    /// Locked from the announcement of a trim until its report.
+    released: Arc<tokio::sync::Mutex<Released>>,
     threads: Arc<Semaphore>,
     urgent_threads: Arc<Semaphore>,
 }
@@ -66,6 +70,7 @@ impl Session {
             grants: Default::default(),
             pool_shrank: Notify::new(),
             grown: Arc::default(),
+            released: Arc::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
             urgent_threads: Arc::new(Semaphore::new(URGENT_THREADS_MAX)),
         }

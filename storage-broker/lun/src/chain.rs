@@ -1,7 +1,7 @@
 //! Follows the links between a file's records, and verifies them.
 //!
 //! A writer only adds entries to the last record, and links a successor once that record is full. Another host can
-//! therefore bring its copy of the map up to date from the end of the chain.
+//! therefore bring its copy of the map up to date from the end of the chain, as long as the head has the same bypass.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::error::{Damage, Defect, LunError, Result};
 use crate::geometry::Segment;
 use crate::lun::{Lun, Stored};
 use crate::map::BlockMap;
-use crate::record::{FileId, Record, Role};
+use crate::record::{Bypass, FileId, Record, Role};
 
 /// A pool's segments are mostly adjacent, so one request often finds several records of a file.
 const READ_AHEAD_RECORDS: u32 = 32;
@@ -19,14 +19,21 @@ pub(crate) struct Chain {
     pub map: BlockMap,
     /// The record of the last segment.
     pub tail: Record,
+    /// The head's bypass when the chain was loaded.
+    pub bypass: Option<Bypass>,
 }
 
 impl Chain {
     pub(crate) fn load(lun: &Lun, file: FileId) -> Result<Chain> {
-        let head = lun.read_head(file)?;
+        Chain::from_head(lun, lun.read_head(file)?)
+    }
+
+    pub(crate) fn from_head(lun: &Lun, head: Record) -> Result<Chain> {
+        let file = head.file;
         let mut chain = Chain {
             map: BlockMap::new(head.block_size, file.head),
             tail: Record::empty(file, head.role.clone(), head.block_size),
+            bypass: head.bypass,
         };
         chain.follow(lun, head)?;
         Ok(chain)
@@ -44,6 +51,7 @@ impl Chain {
     pub(crate) fn reread_tail(&self, lun: &Lun) -> Result<Option<Record>> {
         let last = self.map.last_segment();
         if let Role::Extension { previous } = self.tail.role
+            && self.bypass.is_none_or(|it| it.to != last)
             && lun.read_record(previous)?.and_then(|it| it.next) != Some(last)
         {
             return Ok(None);
@@ -106,7 +114,8 @@ impl Chain {
     fn verify(&self, stored: Stored) -> std::result::Result<Record, Damage> {
         let (segment, expected) = (self.map.last_segment(), &self.tail);
         let is_head = self.map.segments.len() == 1;
-        let record = stored?.filter(|it| {
+        let record = stored?.map(|it| it.relinked(segment, self.bypass));
+        let record = record.filter(|it| {
             (it.file, it.block_size) == (expected.file, expected.block_size)
                 && (is_head || it.role == expected.role)
         });

@@ -16,7 +16,7 @@
 //! | `chain` | Loads and verifies a file's records |
 //! | `reader` | Reads a file that another host may be writing |
 //! | `pool` | The free segments that one host may use |
-//! | `writer` | Creates, writes and deletes a file |
+//! | `writer` | Creates, writes, trims and deletes a file |
 //! | `scan` | Lists and checks everything on a LUN |
 //!
 //! Nothing here locks or fences. All calls block.
@@ -30,6 +30,7 @@
 //! - One host at a time formats or grows the LUN.
 //! - All I/O of a former holder has ended before any of these rights passes on.
 //! - An interrupted deletion is repeated before any pool is reclaimed, because both report the file's segments as free.
+//! - A segment is in no pool that may be reclaimed while it is released or unmapped.
 //! - No host writes during a scan.
 //! - The array does not lose its write cache under an open writer. A mounted file system would not survive that either.
 //!
@@ -74,6 +75,8 @@
 //! | 16 | 16 | The file's UUID |
 //! | 32, 40 | 8 each | Size in bytes, and fencing token (head only) |
 //! | 48 | 255 | Name in UTF-8 (head only) |
+//! | 304 | 8 | The number of segments that the file has released (head only) |
+//! | 312, 316 | 4 each | The *bypass*: the segments before and after the last released one. It overrides their links (head only) |
 //! | 512 | 4 each | The block in each slot, 126 to a sector |
 //!
 //! A segment is in use if a chain reaches it from a head. Any other record is a leftover, so a crash needs no replay or repair.
@@ -88,10 +91,12 @@
 //! | First write to a block | Write into a zeroed slot. The next flush writes the entry; either without the other reads as a hole |
 //! | Extend | Write the full record, zero a segment and write its record, flush, write the link, flush |
 //! | Change of writer | Record the token, flush. Before the first allocation, zero the free slots and flush |
+//! | Release a segment of zeroes | Write the previous bypass into its two records, flush, write the new bypass into the head, flush |
 //! | Delete | Mark the head, flush. The segments may then be unmapped |
-//! | Read on another host | Reread the end of the chain, read the data, check that the file still has that chain |
+//! | Read on another host | Reread the end of the chain, read the data, check that the file still has that chain and bypass |
 //!
 //! Entries never change. A migration's destination can therefore load the map early, and reads only its end at the cutover.
+//! After a release, every reader loads the whole map again.
 //!
 //! On a device with 4 KiB sectors, a smaller write reads and rewrites its sector, while the file's other writes wait.
 //!
@@ -99,7 +104,7 @@
 //!
 //! - A LUN has at most 512 TiB, and a file 64 TiB. Each file takes at least one segment.
 //! - Files are opened by head and UUID. Names need not be unique, and only a scan lists them.
-//! - A discard frees space in a thin array. The file keeps its segments until it is deleted.
+//! - A file keeps its first and last segment, and every segment that has any data.
 //! - Without WRITE SAME or Write Zeroes, the host writes each new segment's zeroes itself, so first writes send twice the data.
 //! - Records have no second copy. A file with a broken chain or a wrong checksum cannot be opened or deleted, and a scan does not free its segments.
 //! - Guest data has no checksums. A record that the array silently returns to an earlier version is not detected.

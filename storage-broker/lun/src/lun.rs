@@ -7,7 +7,7 @@ use crate::device::{Buffer, Device};
 use crate::error::{Damage, Defect, LunError, Result};
 use crate::geometry::{PAGE_BYTES, SEGMENTS_MAX, Segment, segments_in};
 use crate::label::{Identity, Label};
-use crate::record::{Attributes, FileId, Record, Role};
+use crate::record::{Attributes, Bypass, FileId, Record, Role};
 use crate::sector;
 
 /// This much at each end of a new LUN must be zero. Partition tables, file systems, LVM and RAID keep their signatures
@@ -165,8 +165,13 @@ impl Lun {
 
     /// Reads a file's current attributes.
     pub fn attributes(&self, file: FileId) -> Result<Attributes> {
-        match self.read_head(file)?.role {
-            Role::Head(attributes) => Ok(attributes),
+        Ok(self.read_live_head(file)?.0)
+    }
+
+    pub(crate) fn read_live_head(&self, file: FileId) -> Result<(Attributes, Option<Bypass>)> {
+        let head = self.read_head(file)?;
+        match head.role {
+            Role::Head(attributes) => Ok((attributes, head.bypass)),
             Role::DeletedHead | Role::Extension { .. } => Err(LunError::NotFound),
         }
     }

@@ -7,7 +7,7 @@ use crate::device::{Device, read_bytes};
 use crate::error::{LunError, Result};
 use crate::geometry::{BlockSize, Segment};
 
-/// The blocks in one node of the map. A dense file needs about 4 bytes of memory per block.
+/// The blocks in one node of the map. A dense file needs about 8 bytes of memory per block.
 const LEAF_BLOCKS: u32 = 64;
 
 /// Adjacent bytes of a request that are also adjacent on the device.
@@ -22,8 +22,8 @@ pub(crate) struct BlockMap {
     pub size_bytes: u64,
     /// The file's segments, in the order of their links.
     pub segments: Vec<Segment>,
-    /// The slot of each block, counted from one across all segments. Zero is a hole.
-    leaves: BTreeMap<u32, Box<[u32; LEAF_BLOCKS as usize]>>,
+    /// The slot of each block, counted from one across the LUN. Zero is a hole.
+    leaves: BTreeMap<u32, Box<[u64; LEAF_BLOCKS as usize]>>,
 }
 
 impl BlockMap {
@@ -42,17 +42,36 @@ impl BlockMap {
 
     /// Maps a block to a slot of the last segment.
     pub(crate) fn insert(&mut self, block: u32, slot: usize) {
-        let slot = (self.segments.len() - 1) * self.block_size.slots() + slot;
+        let slot = u64::from(self.last_segment().0) * self.block_size.slots() as u64 + slot as u64;
         let leaf = self.leaves.entry(block / LEAF_BLOCKS);
-        leaf.or_insert_with(|| Box::new([0; _]))[(block % LEAF_BLOCKS) as usize] = slot as u32 + 1;
+        leaf.or_insert_with(|| Box::new([0; _]))[(block % LEAF_BLOCKS) as usize] = slot + 1;
+    }
+
+    /// Returns the segments before and after one that is neither the first nor the last.
+    pub(crate) fn neighbors(&self, segment: Segment) -> Option<(Segment, Segment)> {
+        let found = self.segments.windows(3).find(|it| it[1] == segment);
+        found.map(|it| (it[0], it[2]))
+    }
+
+    /// Removes a segment, and turns its blocks into holes.
+    pub(crate) fn remove(&mut self, segment: Segment, blocks: &[u32]) {
+        self.segments.retain(|it| *it != segment);
+        for block in blocks {
+            if let Some(leaf) = self.leaves.get_mut(&(block / LEAF_BLOCKS)) {
+                leaf[(block % LEAF_BLOCKS) as usize] = 0;
+                if leaf.iter().all(|slot| *slot == 0) {
+                    self.leaves.remove(&(block / LEAF_BLOCKS));
+                }
+            }
+        }
     }
 
     /// Returns a block's segment and slot.
     pub(crate) fn locate(&self, block: u32) -> Option<(Segment, u64)> {
         let leaf = self.leaves.get(&(block / LEAF_BLOCKS))?;
-        let slot = leaf[(block % LEAF_BLOCKS) as usize].checked_sub(1)? as usize;
-        let slots = self.block_size.slots();
-        Some((self.segments[slot / slots], (slot % slots) as u64))
+        let slot = leaf[(block % LEAF_BLOCKS) as usize].checked_sub(1)?;
+        let slots = self.block_size.slots() as u64;
+        Some((Segment((slot / slots) as u32), slot % slots))
     }
 
     /// Lists the mapped blocks from `first` on.

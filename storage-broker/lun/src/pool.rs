@@ -103,12 +103,15 @@ impl Lun {
             Role::DeletedHead => return Ok(false),
             Role::Extension { previous } => previous,
         };
-        match self.attributes(record.file) {
+        let (_, bypass) = match self.read_live_head(record.file) {
             Err(LunError::NotFound) => return Ok(false),
-            attributes => attributes?,
+            head => head?,
         };
-        let previous = self.read_record(previous)?;
-        // One link is proof enough, because it is written only after all earlier ones are durable.
+        let previous = self
+            .read_record(previous)?
+            .map(|it| it.relinked(previous, bypass));
+        // One link is proof enough, because it is written only after all earlier ones are durable. A released
+        // segment keeps its link, but its successor names another predecessor before it is released too.
         if previous.is_some_and(|it| it.file == record.file && it.next == Some(segment)) {
             return Ok(true);
         }

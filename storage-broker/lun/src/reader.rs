@@ -17,15 +17,18 @@ pub struct Reader {
 
 impl Reader {
     pub fn open(lun: &Lun, file: FileId) -> Result<Reader> {
-        let loaded = Chain::load(lun, file);
-        // The chain of a deleted file may look damaged, because its segments are reused.
-        let size_bytes = lun.attributes(file)?.size_bytes;
-        let mut chain = loaded?;
-        chain.map.size_bytes = size_bytes;
-        Ok(Reader {
-            lun: lun.clone(),
-            chain,
-        })
+        loop {
+            let head = lun.read_head(file)?;
+            let before = head.bypass;
+            let loaded = Chain::from_head(lun, head);
+            // The chain may look damaged if the file was deleted or has shrunk, because its segments are reused.
+            let (attributes, bypass) = lun.read_live_head(file)?;
+            if bypass == before {
+                let (lun, mut chain) = (lun.clone(), loaded?);
+                chain.map.size_bytes = attributes.size_bytes;
+                return Ok(Reader { lun, chain });
+            }
+        }
     }
 
     /// Fills the buffer, or fails and zeroes it.
@@ -34,15 +37,15 @@ impl Reader {
             .inspect_err(|_| buffer.fill(0))
     }
 
-    /// A deletion or a power loss during the read can give its segments to another file.
+    /// A deletion, a release or a power loss during the read can give its segments to another file.
     fn read_verified(&mut self, buffer: &mut [u8], offset: u64) -> Result<()> {
         loop {
             self.refresh()?;
             let runs = self.chain.map.runs(offset, buffer.len() as u64)?;
             read_runs(&*self.lun.device, runs, buffer)?;
             let tail = self.chain.reread_tail(&self.lun);
-            self.lun.attributes(self.chain.tail.file)?;
-            if tail?.is_some() {
+            let (_, bypass) = self.lun.read_live_head(self.chain.tail.file)?;
+            if bypass == self.chain.bypass && tail?.is_some() {
                 return Ok(());
             }
         }
@@ -62,7 +65,12 @@ impl Reader {
 
     pub(crate) fn refresh(&mut self) -> Result<()> {
         let refreshed = self.chain.refresh(&self.lun);
-        self.chain.map.size_bytes = self.lun.attributes(self.chain.tail.file)?.size_bytes;
+        let (attributes, bypass) = self.lun.read_live_head(self.chain.tail.file)?;
+        if bypass != self.chain.bypass {
+            *self = Reader::open(&self.lun, self.chain.tail.file)?;
+            return Ok(());
+        }
+        self.chain.map.size_bytes = attributes.size_bytes;
         refreshed
     }
 }

@@ -21,6 +21,9 @@ const UUID_AT: usize = 16;
 const SIZE_AT: usize = 32;
 const TOKEN_AT: usize = 40;
 const NAME_AT: usize = 48;
+const BYPASS_SERIAL_AT: usize = 304;
+const BYPASS_FROM_AT: usize = 312;
+const BYPASS_TO_AT: usize = 316;
 
 /// Locates a file. The UUID distinguishes it from later files that begin in the same segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,12 +60,24 @@ pub(crate) enum Role {
     Extension { previous: Segment },
 }
 
+/// The link around the segment that a file has released last. It overrides the records at both of its ends, so one
+/// write to the head changes the chain and tells every reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bypass {
+    /// The number of segments that the file has released.
+    pub serial: u64,
+    pub from: Segment,
+    pub to: Segment,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub file: FileId,
     pub role: Role,
     pub block_size: BlockSize,
     pub next: Option<Segment>,
+    /// Only in a head.
+    pub bypass: Option<Bypass>,
     /// The number of the file's block in each slot.
     pub slots: Vec<Option<u32>>,
 }
@@ -74,12 +89,23 @@ impl Record {
             role,
             block_size,
             next: None,
+            bypass: None,
             slots: vec![None; block_size.slots()],
         }
     }
 
     pub(crate) fn free_slot(&self) -> Option<usize> {
         self.slots.iter().position(Option::is_none)
+    }
+
+    /// Corrects the links of this record of `segment`.
+    pub(crate) fn relinked(mut self, segment: Segment, bypass: Option<Bypass>) -> Record {
+        match bypass {
+            Some(it) if it.from == segment => self.next = Some(it.to),
+            Some(it) if it.to == segment => self.role = Role::Extension { previous: it.from },
+            _ => {}
+        }
+        self
     }
 
     /// Fills a zeroed page, except for its checksums.
@@ -102,6 +128,11 @@ impl Record {
         put_number(page, HEAD_AT, Some(self.file.head.0));
         put_number(page, NEXT_AT, self.next.map(|next| next.0));
         put(page, UUID_AT, self.file.uuid.as_bytes());
+        if let Some(bypass) = self.bypass {
+            put(page, BYPASS_SERIAL_AT, &bypass.serial.to_le_bytes());
+            put_number(page, BYPASS_FROM_AT, Some(bypass.from.0));
+            put_number(page, BYPASS_TO_AT, Some(bypass.to.0));
+        }
         for (slot, block) in self.slots.iter().enumerate() {
             put_number(page, slot_at(slot), *block);
         }
@@ -126,6 +157,14 @@ impl Record {
         };
         let is_head = page[KIND_AT] != EXTENSION;
         let head = link(HEAD_AT).filter(|head| (*head == segment) == is_head);
+        let bypass = match u64::from_le_bytes(field(page, BYPASS_SERIAL_AT)) {
+            0 => None,
+            serial => Some(Bypass {
+                serial,
+                from: link(BYPASS_FROM_AT).ok_or(Defect::Field)?,
+                to: link(BYPASS_TO_AT).ok_or(Defect::Field)?,
+            }),
+        };
         Ok(Some(Record {
             file: FileId {
                 head: head.ok_or(Defect::Field)?,
@@ -134,6 +173,7 @@ impl Record {
             role,
             block_size,
             next: link(NEXT_AT),
+            bypass,
             slots: (0..block_size.slots())
                 .map(|slot| number(page, slot_at(slot)))
                 .collect(),

@@ -3,6 +3,8 @@
 //! A slot is durably zero before it gets a block. Its data and its entry may then reach the disk in either order, since
 //! one without the other reads as the hole that was there before. A first write thus needs no flush of its own.
 
+mod trim;
+
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
@@ -10,6 +12,7 @@ use std::sync::{Mutex, RwLock};
 use host_util::lock::{MutexExt, RwLockExt};
 use uuid::Uuid;
 
+use self::trim::Trims;
 use crate::chain::Chain;
 use crate::device::Buffer;
 use crate::error::{LunError, Result};
@@ -99,6 +102,8 @@ pub struct Writer {
     sectors: RwLock<()>,
     /// Set before a block is mapped, and cleared once its entry is on the device. Changed only under `tail`.
     has_unsaved_entries: AtomicBool,
+    /// Never locked during I/O.
+    trims: Mutex<Trims>,
 }
 
 /// The last segment.
@@ -118,7 +123,9 @@ impl Writer {
     /// map before the cutover.
     pub fn claim(mut reader: Reader, pool: Pool, token: u64) -> Result<Writer> {
         reader.refresh()?;
-        let Chain { map, tail: record } = reader.chain;
+        let Chain {
+            map, tail: record, ..
+        } = reader.chain;
         let tail = Tail {
             segment: map.last_segment(),
             record,
@@ -132,6 +139,7 @@ impl Writer {
             map: map.into(),
             sectors: RwLock::default(),
             has_unsaved_entries: AtomicBool::new(false),
+            trims: Mutex::default(),
         };
         writer.rekey(token)?;
         Ok(writer)
@@ -191,19 +199,15 @@ impl Writer {
     /// Writes any range of bytes. With [`LunError::Full`], the contents have not changed.
     pub fn write_at(&self, data: &[u8], offset: u64) -> Result<()> {
         let blocks = self.map.locked().blocks_of(offset, data.len() as u64)?;
-        for block in blocks.filter(|block| !self.is_mapped(*block)) {
+        for block in blocks.clone().filter(|block| !self.is_mapped(*block)) {
             self.allocate(block)?;
         }
         let runs = self.runs(offset, data.len() as u64)?;
-        runs.iter()
-            .try_for_each(|run| self.store(run, Some(&data[run.part.clone()])))
-    }
-
-    /// Zeroes a range, and lets a thin array deallocate it. The file neither gains nor loses segments.
-    pub fn discard(&self, offset: u64, length: u64) -> Result<()> {
-        self.runs(offset, length)?
+        let stored = runs
             .iter()
-            .try_for_each(|run| self.store(run, None))
+            .try_for_each(|run| self.store(run, Some(&data[run.part.clone()])));
+        self.trims.locked().unmark(blocks);
+        stored
     }
 
     /// Makes all completed writes visible to readers and to the next writer. Only a power loss can still undo them.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -44,6 +45,14 @@ impl Lun {
 
     async fn check(&self) -> anyhow::Result<ctl::CommandOutput> {
         ctl::run("storage-broker", &["check-lun", &self.url()]).await
+    }
+
+    /// Measures the segments that no file has.
+    fn unused_bytes(&self) -> anyhow::Result<u64> {
+        let device = Arc::new(lun_layout::DirectFile::new(File::open(&self.path)?)?);
+        let identity = lun_layout::Lun::identify(&*device)?;
+        let free = lun_layout::Lun::open(device, identity)?.scan()?.free;
+        Ok(free.len() as u64 * lun_layout::SEGMENT_BYTES)
     }
 
     /// Returns a column of the checker's line for a file.
@@ -114,18 +123,32 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn purged_disk_returns_its_space_to_the_array() -> anyhow::Result<()> {
-    let lun = Lun::new(512)?;
+async fn trimming_and_purging_return_space() -> anyhow::Result<()> {
+    let lun = Lun::new(1024)?;
     let cluster = start(1, &lun).await?;
     cluster
-        .does("vm create db --no-start --disk san:1MiB --disk san:8MiB")
+        .does("vm create db --no-start --disk san:1MiB --disk san:160MiB")
         .await?;
     let (_export, disk) = export(&cluster, &lun.folder.path().join("db.nbd")).await?;
     for number in 0..8 {
         disk.write(number * MIB, vec![1; MIB as usize].into())
             .await?;
     }
+    for number in 8..160 {
+        disk.write(number * MIB, vec![1; 4096].into()).await?;
+    }
     disk.flush().await?;
+    let before = lun.unused_bytes()?;
+    disk.write_zeroes(8 * MIB, 151 * MIB, true).await?;
+    wait_until("the volume's space", async || {
+        let (unused, free) = (lun.unused_bytes()?, san(&cluster).await?.free_bytes);
+        // The host's pool has one segment.
+        Ok((unused >= before + 64 * MIB && free + 32 * MIB == unused).then_some(()))
+    })
+    .await?;
+    for (number, byte) in [(7, 1u8), (64, 0), (159, 1)] {
+        ensure!(disk.read(number * MIB, 4096).await? == vec![byte; 4096]);
+    }
     cluster.does("vm stop db").await?;
     cluster.does("-y vm delete db --purge").await?;
     let is_freed = async || Ok((lun.file.metadata()?.blocks() * 512 < 4 * MIB).then_some(()));

@@ -397,6 +397,9 @@ impl ClusterState {
         if to == crate::feature_levels::FILE_RECORDS {
             self.settings.full_copies = self.settings.trash_retention_s == 0;
         }
+        if to == crate::feature_levels::LUN_TRIMS {
+            self.allow_lun_trims(entry.index);
+        }
         if to == crate::feature_levels::COMPARED_RECORDS {
             self.mark_recovered_records(entry);
         }

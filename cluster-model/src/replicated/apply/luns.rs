@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Applied, Entry};
+use crate::feature_levels::LUN_TRIMS;
 use crate::ids::{LogIndex, NodeId, VolumeId};
 use crate::replicated::command::LunStep;
 use crate::replicated::event::{Object, Severity};
@@ -43,6 +44,7 @@ impl ClusterState {
         };
         let (before, is_fenced) = (record.clone(), volume.fence == FenceClass::Reservation);
         let changing = Arc::make_mut(record);
+        changing.may_trim = self.level >= LUN_TRIMS;
         match step {
             // Such a node cannot be declared lost again, so nothing would retire a new key.
             LunStep::Join { drained } if !is_up => {
@@ -97,6 +99,14 @@ impl ClusterState {
             let mut keys = record.hosts.values().filter(|host| host.node == node);
             keys.any(|host| !is_fenced && host.standing == Standing::Retired { is_drained: false })
         })
+    }
+
+    /// Tells the hosts of every LUN at once, because a quiet LUN has no next step that would.
+    pub(super) fn allow_lun_trims(&mut self, index: LogIndex) {
+        for record in self.luns.values_mut() {
+            let record = Arc::make_mut(record);
+            (record.may_trim, record.changed) = (true, index);
+        }
     }
 
     /// Retires a node's keys on every LUN.
@@ -198,6 +208,13 @@ impl LunRecord {
                 segments,
                 is_last,
             } => self.deleted(key, *file, segments, *is_last),
+            LunStep::Trim {
+                trims,
+                file,
+                since,
+                segments,
+            } => self.trim(key, *trims, (*file, *since), segments),
+            LunStep::Trimmed { trims, segments } => self.trimmed(key, *trims, segments),
         }
     }
 
@@ -218,6 +235,8 @@ impl LunRecord {
             pool: SegmentSet::default(),
             grants: 0,
             granted: SegmentSet::default(),
+            trimming: SegmentSet::default(),
+            trims: 0,
         };
         self.hosts.insert(key, host);
     }
@@ -253,6 +272,7 @@ impl LunRecord {
             return;
         }
         host.standing = Standing::Evicted;
+        host.pool.add(&std::mem::take(&mut host.trimming));
         if host.pool.is_empty() {
             self.hosts.remove(&key);
         }
@@ -295,6 +315,7 @@ impl LunRecord {
         self.files.clear();
         for host in self.hosts.values_mut() {
             host.pool = SegmentSet::default();
+            host.trimming = SegmentSet::default();
         }
     }
 }

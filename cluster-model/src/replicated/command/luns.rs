@@ -1,4 +1,4 @@
-//! Defines the steps by which hosts share a LUN. All of them need level 4.
+//! Defines the steps by which hosts share a LUN.
 //!
 //! A step whose conditions no longer hold changes nothing, so each may arrive late or twice. Its proposer learns the
 //! outcome from the [record](crate::replicated::state::LunRecord).
@@ -62,6 +62,16 @@ pub enum LunStep {
         segments: SegmentSet,
         is_last: bool,
     },
+    /// Announces that segments may leave a file that the host has held since the entry `since`. `trims` counts the
+    /// host's earlier steps of this and the next kind.
+    Trim {
+        trims: u64,
+        file: LunFileId,
+        since: LogIndex,
+        segments: SegmentSet,
+    },
+    /// Frees announced segments that have durably left their file.
+    Trimmed { trims: u64, segments: SegmentSet },
 }
 
 /// A file that a scan has found.

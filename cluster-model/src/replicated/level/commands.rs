@@ -142,6 +142,8 @@ levels! {
         Unlock { file, since } = LUNS,
         Remove { file, token } = LUNS,
         Deleted { file, segments, is_last } = LUNS,
+        Trim { trims, file, since, segments } = LUN_TRIMS,
+        Trimmed { trims, segments } = LUN_TRIMS,
     }
     struct Mail = MAIL { host, port, security, ca_pem, user, password, sender, recipients }
     enum MailSecurity { StartTls = MAIL, Tls = MAIL, None = MAIL }

@@ -16,6 +16,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::SegmentSet;
+use super::qemu_config::is_default;
 use crate::ids::{LogIndex, NodeId, Token};
 
 /// One host's membership of a LUN. Keys are random, so none is used twice, even after a recovery.
@@ -48,6 +49,9 @@ pub struct LunRecord {
     pub kept_since: LogIndex,
     /// The files, by their first segment.
     pub files: BTreeMap<u32, LunFile>,
+    /// Whether files may release segments, which the hosts of lower levels would not notice.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_trim: bool,
 }
 
 /// A host under one key.
@@ -63,6 +67,12 @@ pub struct LunHost {
     /// The number of grants so far, and the segments of the last one.
     pub grants: u64,
     pub granted: SegmentSet,
+    /// The segments that the host may have taken out of a file, and has not freed. Its eviction adds them to its pool.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trimming: SegmentSet,
+    /// The number of its steps that announced or freed such segments.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trims: u64,
 }
 
 /// The stage of a key's life.
@@ -151,6 +161,13 @@ impl LunRecord {
     /// Whether the key has anything that it may be writing.
     pub fn may_be_writing(&self, key: HostKey) -> bool {
         self.keeper == Some(key) || self.files.values().any(|file| file.holder == Some(key))
+    }
+
+    /// Whether the key may be unmapping segments, which it can do after it has given up their file.
+    pub fn may_be_unmapping(&self, key: HostKey) -> bool {
+        self.hosts
+            .get(&key)
+            .is_some_and(|it| !it.trimming.is_empty())
     }
 
     /// Whether a deletion is under way. Its segments look unused on the LUN before the log has freed them.

@@ -73,7 +73,8 @@ impl SegmentSet {
         left.into()
     }
 
-    pub(crate) fn intersection(&self, other: &SegmentSet) -> SegmentSet {
+    /// Returns the segments that both sets have.
+    pub fn intersection(&self, other: &SegmentSet) -> SegmentSet {
         self.difference(&self.difference(other))
     }
 

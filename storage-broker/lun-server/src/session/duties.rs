@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cluster_model::LogIndex;
 use cluster_model::storage::lun::{Duty, FileStage, HostKey, LunFileId, LunRecord, LunStep};
 use host_util::lock::MutexExt;
 use tokio::sync::mpsc;
@@ -28,6 +29,10 @@ enum Job {
     /// Gives up a file that has no client.
     Release(LunFileId),
     Refill,
+    /// Frees the empty segments of a file that this host has held since this entry.
+    Trim(LunFileId, LogIndex),
+    /// Frees the segments that an interrupted trim has released.
+    FinishTrim,
 }
 
 impl Session {
@@ -97,6 +102,13 @@ impl Session {
                 Some(file) if file.name().is_some() && slot.has_ended(file.held_since) => {
                     jobs.push(Job::Duty(Duty::Yield(*id)));
                 }
+                Some(file)
+                    if file.name().is_some()
+                        && record.may_trim
+                        && slot.has_trims(file.held_since) =>
+                {
+                    jobs.push(Job::Trim(*id, file.held_since));
+                }
                 Some(file) if file.name().is_some() && is_idle => jobs.push(Job::Release(*id)),
                 Some(_) => {}
                 None => return !is_idle,
@@ -110,6 +122,9 @@ impl Session {
         if has_disks && !record.free.is_empty() && self.pool.remaining() <= granted as usize / 2 {
             jobs.push(Job::Refill);
         }
+        if self.released.try_lock().is_ok_and(|it| !it.is_empty()) {
+            jobs.push(Job::FinishTrim);
+        }
         jobs
     }
 
@@ -122,6 +137,8 @@ impl Session {
         let held = |id| record.file(id).filter(|it| it.holder == Some(self.key));
         let step = match job {
             Job::Refill => return self.refill().await.map(drop),
+            Job::Trim(file, since) => return self.trim(file, since).await,
+            Job::FinishTrim => return self.finish_round().await.map(drop),
             Job::Duty(Duty::Evict(host)) => return self.evict(host).await,
             Job::Duty(Duty::Scan) => return self.scan().await,
             Job::Duty(Duty::Keep) => LunStep::Keep,
@@ -172,7 +189,9 @@ impl Session {
             })?;
         }
         // Another host may have preempted the key a moment ago, so its absence does not shorten the wait.
-        if self.record().may_be_writing(host) && !self.runtime.omits(Safeguard::SettleOnEviction) {
+        let record = self.record();
+        let is_active = record.may_be_writing(host) || record.may_be_unmapping(host);
+        if is_active && !self.runtime.omits(Safeguard::SettleOnEviction) {
             self.settle().await;
         }
         self.propose(LunStep::Evicted { host }).await.map(drop)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use cluster_model::storage::lun::{Access, HostKey, LunFileId, LunRecord, LunStep, Standing};
 use cluster_model::{LogIndex, Token};
 use host_util::lock::MutexExt;
-use lun_layout::Reader;
+use lun_layout::{Reader, Segment, Writer};
 use storage_disk::lun::wire::{Failure, Target};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -25,7 +25,7 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 #[derive(Default)]
 pub(crate) struct Slot {
     /// Requests share this until their system calls have returned, so the exclusive lock drains them.
-    state: Arc<RwLock<Holding>>,
+    pub(super) state: Arc<RwLock<Holding>>,
     pub(super) reader: Mutex<Option<Reader>>,
     pub(super) had_client: AtomicBool,
     /// The queue for the reader.
@@ -47,7 +47,36 @@ pub(super) struct Holding {
 /// The right to write a file during one request.
 pub(super) type Writing = OwnedRwLockReadGuard<Holding, HeldFile>;
 
+impl Holding {
+    /// Returns the writer of a thin file that is open in the turn that began at `since`.
+    pub(super) fn writer(&self, since: LogIndex) -> Option<&Writer> {
+        let (file, ..) = self.open.as_ref().filter(|(_, turn, _)| *turn == since)?;
+        file.thin().ok()
+    }
+
+    /// See [`Writer::release`]. An error closes the file, and the next write opens it again. Blocks.
+    pub(super) fn release(&mut self, since: LogIndex, segment: Segment) -> Result<bool> {
+        match self.open.take() {
+            Some((HeldFile::Thin(writer), turn, token)) if turn == since => {
+                let (writer, is_released) = writer.release(segment)?;
+                self.open = Some((HeldFile::Thin(Box::new(writer)), turn, token));
+                Ok(is_released)
+            }
+            open => {
+                self.open = open;
+                Ok(false)
+            }
+        }
+    }
+}
+
 impl Slot {
+    pub(super) fn has_trims(&self, since: LogIndex) -> bool {
+        self.state
+            .try_read()
+            .is_ok_and(|state| state.writer(since).is_some_and(Writer::has_trims))
+    }
+
     /// Whether the host has offered to end the turn that began at `since`.
     pub(super) fn has_ended(&self, since: LogIndex) -> bool {
         self.state

@@ -30,6 +30,9 @@ enum Request {
     Create,
     Delete(FileId),
     Flush(FileId),
+    /// Discards everything from this offset on.
+    Trim(FileId, u64),
+    Shrink(FileId),
     /// The value zero is a discard.
     Write(FileId, u64, u64),
 }
@@ -71,9 +74,20 @@ impl History {
             return self.request(Request::Create);
         }
         let id = self.files[self.random.random_range(0..2)].0;
-        match self.random.random_range(0..8) {
+        match self.random.random_range(0..9) {
             0 => self.request(Request::Delete(id)),
             1 => self.request(Request::Flush(id)),
+            8 => {
+                // Only a file with all its blocks has a segment between its first and its last.
+                for at in (0..FILE_BYTES).step_by(self.block.1 as usize) {
+                    self.request(Request::Write(id, at, at + 1));
+                }
+                let [start, written] =
+                    [4, 70].map(|end: u64| self.random.random_range(0..end) * MIB);
+                self.request(Request::Trim(id, start));
+                self.request(Request::Write(id, written, 1));
+                self.request(Request::Shrink(id));
+            }
             kind => {
                 let start =
                     self.random.random_range(0..46) * MIB + self.random.random_range(0..2) * 8;
@@ -94,7 +108,10 @@ impl History {
         match outcome {
             Ok(()) if self.random.random_ratio(if is_early { 1 } else { 0 }, 4) => self.crash(None),
             Ok(()) => {}
-            Err(LunError::Io(_)) if matches!(request, Request::Create) || self.random.random() => {
+            Err(LunError::Io(_))
+                if matches!(request, Request::Create | Request::Shrink(_))
+                    || self.random.random() =>
+            {
                 self.crash(Some(request));
             }
             Err(LunError::Io(_)) => self.perform(request).unwrap(),
@@ -123,6 +140,24 @@ impl History {
                 file.cells
                     .values_mut()
                     .for_each(|values| *values = values.split_off(values.len() - 1));
+            }
+            Request::Trim(id, start) => {
+                let file = self.file(id);
+                file.cells
+                    .range_mut(start..)
+                    .for_each(|(_, values)| values.push(0));
+                file.writer.discard(start, FILE_BYTES - start)?;
+            }
+            Request::Shrink(id) => {
+                // A failure consumes the writer. This one takes its place until the crash.
+                let unused = Writer::claim(self.host.reader(id), pool.clone(), TOKEN)?;
+                let writer = std::mem::replace(&mut self.file(id).writer, unused);
+                let writer = self.host.shrink(writer)?;
+                let file = self.file(id);
+                file.writer = writer;
+                for (at, values) in &file.cells {
+                    assert_eq!(Some(&cell(&file.writer, *at)), values.last());
+                }
             }
             Request::Write(id, at, value) => {
                 let file = self.file(id);

@@ -5,10 +5,13 @@ mod crashes;
 mod damage;
 mod files;
 mod labels;
+mod trims;
 
 use std::sync::Arc;
 
-use lun_layout::{Attributes, BlockSize, Device, FileId, Identity, Lun, Pool, Reader, Writer};
+use lun_layout::{
+    Attributes, BlockSize, Device, FileId, Identity, Lun, LunError, Pool, Reader, Writer,
+};
 use uuid::Uuid;
 
 const MIB: u64 = 1 << 20;
@@ -44,6 +47,19 @@ impl Host {
         (0..blocks).for_each(|block| writer.write_at(&[1], block * MIB).unwrap());
         writer.flush().unwrap();
         (file, writer)
+    }
+
+    /// Returns a file's empty segments to the array and the pool.
+    fn shrink(&self, mut writer: Writer) -> Result<Writer, LunError> {
+        while writer.inspect_trim()? {}
+        for segment in writer.empty_segments(usize::MAX) {
+            let is_released;
+            (writer, is_released) = writer.release(segment)?;
+            assert!(is_released);
+            self.lun.unmap([segment])?;
+            self.pool.grant([segment]);
+        }
+        Ok(writer)
     }
 
     fn reader(&self, file: FileId) -> Reader {

@@ -1,4 +1,4 @@
-//! The users of the LUN: guests that move between hosts, merges beside them, and short-lived files.
+//! The users of the LUN: guests that move between hosts, merges and trims beside them, and short-lived files.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,7 +11,8 @@ use storage_disk::lun::wire::{Answer, Failure, Reply, Request, Target};
 
 use super::executor::Scope;
 use super::layout::{Origin, PAGE_BYTES};
-use super::{Goal, Invariant, Mutant, World};
+use super::log::node_of;
+use super::{Goal, HOSTS, Invariant, Mutant, World};
 
 pub(super) const VMS: usize = 2;
 const CALL_TIMEOUT_MS: u64 = 10_000;
@@ -75,6 +76,7 @@ impl World {
                 token: Cell::new(token),
             });
             self.spawn(self.clone().control(vm.clone()));
+            self.spawn(self.clone().trim(vm.clone()));
             self.spawn(self.clone().merge(vm));
         }
         self.spawn(self.clone().churn());
@@ -125,7 +127,9 @@ impl World {
 
     async fn call(self: &Rc<World>, connection: &Rc<Connection>, request: Request) -> Reply {
         let origin = match request {
-            Request::Claim(target) | Request::Publish { target, .. } => Some(unordered(target)),
+            Request::Claim(target)
+            | Request::Publish { target, .. }
+            | Request::Zero { target, .. } => Some(unordered(target)),
             _ => None,
         };
         self.send(connection, request, None, origin).await
@@ -309,6 +313,30 @@ impl World {
                     Err(_) => break,
                 }
             }
+        }
+    }
+
+    /// Extends a disk on the host that holds it, and discards all of it but the beginning.
+    async fn trim(self: Rc<World>, vm: Rc<Vm>) {
+        loop {
+            self.pause(1_000..8_000).await;
+            let record = self.record();
+            let holder = record.file(vm.file).and_then(|it| it.holder);
+            let node = holder
+                .and_then(|key| record.hosts.get(&key))
+                .map(|it| it.node);
+            let host = (0..HOSTS).find(|it| Some(node_of(*it)) == node);
+            let Some(host) = host.filter(|_| self.weather.get().is_faulty) else {
+                continue;
+            };
+            let (connection, target) = (self.connect(host), vm.target(vm.token.get()));
+            let _ = self.write(&connection, unordered(target), true).await;
+            let discard = Request::Zero {
+                target,
+                offset: SEGMENT_BYTES,
+                length: (FILE_SEGMENTS - 1) * SEGMENT_BYTES,
+            };
+            let _ = self.call(&connection, discard).await;
         }
     }
 

@@ -49,6 +49,7 @@ pub enum Goal {
     UnfencedEviction,
     Reclamation,
     Deletion,
+    Trim,
     Growth,
     Rescan,
     HostOff,
@@ -59,7 +60,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    pub const ALL: [Goal; 17] = [
+    pub const ALL: [Goal; 18] = [
         Goal::Cutover,
         Goal::Abort,
         Goal::Rekey,
@@ -70,6 +71,7 @@ impl Goal {
         Goal::UnfencedEviction,
         Goal::Reclamation,
         Goal::Deletion,
+        Goal::Trim,
         Goal::Growth,
         Goal::Rescan,
         Goal::HostOff,
@@ -146,6 +148,7 @@ impl World {
             (Change::Format(segments, _), _) => {
                 segments.clone().any(|it| layout.user_of(it).is_some())
             }
+            (Change::Data(segment), _) if layout.user_of(*segment).is_none() => true,
             (Change::Unmap(segment), _) => layout.user_of(*segment).is_some(),
             (_, Some(segment)) => layout
                 .user_of(segment)
@@ -171,6 +174,12 @@ impl World {
         if write.change.segment().is_none() {
             return record.keeper == write.key;
         }
+        if let Change::Unmap(segment) = write.change
+            && let Some(host) = write.key.and_then(|key| record.hosts.get(&key))
+            && host.trimming.iter().any(|it| it == segment)
+        {
+            return true;
+        }
         write.turn.is_some_and(|turn| {
             let file = record.file(turn.file);
             file.is_some_and(|it| (it.holder, it.held_since) == (write.key, turn.since))
@@ -190,7 +199,10 @@ impl World {
     pub(super) fn check_segments(&self) {
         let (record, layout) = (self.record(), self.layout.borrow());
         let free = mask(record.free.iter());
-        let granted = record.hosts.values().map(|it| mask(it.pool.iter()));
+        let granted = record
+            .hosts
+            .values()
+            .flat_map(|it| [mask(it.pool.iter()), mask(it.trimming.iter())]);
         let sessions = self.hosts.iter().filter_map(Host::pool);
         let members = sessions.filter(|(key, _)| record.is_member(*key));
         let usable = members.map(|(_, pool)| mask(pool.iter().map(|it| it.0)));
@@ -215,7 +227,10 @@ impl World {
             self.sleep(500).await;
         }
         let (record, layout) = (self.record(), self.layout.borrow());
-        let pools = record.hosts.values().flat_map(|it| it.pool.iter());
+        let pools = record
+            .hosts
+            .values()
+            .flat_map(|it| it.pool.iter().chain(it.trimming.iter()));
         let files = record.files.values();
         let files = files.filter_map(|it| layout.chains.get(&it.id));
         let files = files.flatten().copied();
@@ -275,6 +290,7 @@ impl World {
             }
             LunStep::Reclaimed { .. } if after.free != before.free => Goal::Reclamation,
             LunStep::Deleted { .. } if after.free != before.free => Goal::Deletion,
+            LunStep::Trimmed { .. } if after.free != before.free => Goal::Trim,
             LunStep::Grown { .. } if (1..after.segments).contains(&before.segments) => Goal::Growth,
             LunStep::Scanned { .. } if !before.is_scanned && !after.files.is_empty() => {
                 Goal::Rescan

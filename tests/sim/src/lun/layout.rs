@@ -43,6 +43,8 @@ pub(super) struct Record {
     file: LunFileId,
     kind: u8,
     next: Option<u32>,
+    /// In a head: a segment, and the successor that overrides its own.
+    bypass: Option<(u32, u32)>,
 }
 
 /// A command that changes the LUN. The array sees only the change, and the invariants see the rest.
@@ -163,6 +165,7 @@ impl Record {
             },
             kind: page[0],
             next: number(12),
+            bypass: number(312).zip(number(316)),
         })
     }
 }
@@ -217,13 +220,16 @@ impl Layout {
             _ => {}
         }
         let is_head = |it: &&Record| !matches!(it.kind, DELETED_HEAD | EXTENSION);
-        let chain = |file: LunFileId| {
-            let next = |it: &u32| self.records.get(it).filter(|it| it.file == file)?.next;
+        let chain = |&Record { file, bypass, .. }: &Record| {
+            let next = |it: &u32| match bypass {
+                Some((from, to)) if from == *it => Some(to),
+                _ => self.records.get(it).filter(|it| it.file == file)?.next,
+            };
             let chain = std::iter::successors(Some(file.head), next);
             (file, chain.take(self.records.len() + 1).collect())
         };
         let heads = self.records.values().filter(is_head);
-        self.chains = heads.map(|it| chain(it.file)).collect();
+        self.chains = heads.map(chain).collect();
     }
 }
 

@@ -214,6 +214,11 @@ impl World {
             (Some(Mutant::ReclaimsDuringDeletion), LunStep::Reclaimed { .. }) => {
                 record.files = before.files.clone();
             }
+            (Some(Mutant::TrimKeepsPools), LunStep::Trim { .. }) => {
+                for (key, host) in &mut record.hosts {
+                    host.pool = before.hosts[key].pool.clone();
+                }
+            }
             (Some(Mutant::DeletionKeepsPools), LunStep::Deleted { .. }) => {
                 record.hosts = before.hosts.clone();
             }

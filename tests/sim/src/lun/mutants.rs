@@ -65,6 +65,8 @@ pub enum Mutant {
     ReclaimsDuringDeletion,
     /// `apply` leaves a deleted file's segments in the pools.
     DeletionKeepsPools,
+    /// `apply` leaves the segments of a trim in the pools.
+    TrimKeepsPools,
     /// `apply` lets a late `Abandon` delete a file that has been published.
     AbandonsPublishedFile,
 }
@@ -96,6 +98,7 @@ impl Mutant {
             Mutant::AcceptsGrantTwice
             | Mutant::ReclaimsWholePool
             | Mutant::ReclaimsDuringDeletion
+            | Mutant::TrimKeepsPools
             | Mutant::DeletionKeepsPools => &[Invariant::SegmentsHaveOneUse],
             Mutant::ReportsUnlinkedSegments => &[Invariant::NoLeak],
             Mutant::RekeysWithoutDrain | Mutant::CoordinatorIgnoresToken => {

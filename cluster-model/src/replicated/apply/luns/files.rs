@@ -1,4 +1,4 @@
-//! Creates, names, locks and deletes the files of a LUN. The caller has checked that `key` is a member.
+//! Creates, names, locks, trims and deletes the files of a LUN. The caller has checked that `key` is a member.
 
 use crate::ids::{LogIndex, Token};
 use crate::replicated::command::FoundFile;
@@ -132,10 +132,44 @@ impl LunRecord {
         if is_last {
             let segments = std::mem::take(segments);
             self.files.remove(&id.head);
-            for host in self.hosts.values_mut() {
-                host.pool = host.pool.difference(&segments);
-            }
+            self.withdraw(&segments);
             self.free.add(&segments);
+        }
+    }
+
+    pub(super) fn trim(
+        &mut self,
+        key: HostKey,
+        trims: u64,
+        (id, since): (LunFileId, LogIndex),
+        segments: &SegmentSet,
+    ) {
+        let Some(host) = self.hosts.get_mut(&key).filter(|it| it.trims == trims) else {
+            return;
+        };
+        host.trims += 1;
+        let named = self.file(id).filter(|it| it.name().is_some());
+        if named.is_some_and(|it| (it.holder, it.held_since) == (Some(key), since)) {
+            self.withdraw(segments);
+            self.hosts
+                .entry(key)
+                .and_modify(|host| host.trimming.add(segments));
+        }
+    }
+
+    pub(super) fn trimmed(&mut self, key: HostKey, trims: u64, segments: &SegmentSet) {
+        if let Some(host) = self.hosts.get_mut(&key).filter(|it| it.trims == trims) {
+            host.trims += 1;
+            self.free.add(&host.trimming.intersection(segments));
+            host.trimming = host.trimming.difference(segments);
+        }
+    }
+
+    /// Takes a file's segments from the hosts that still list them, whose eviction would free them a second time.
+    fn withdraw(&mut self, segments: &SegmentSet) {
+        for host in self.hosts.values_mut() {
+            host.pool = host.pool.difference(segments);
+            host.trimming = host.trimming.difference(segments);
         }
     }
 }

@@ -191,6 +191,60 @@ fn a_segment_of_a_deleted_file_becomes_free_once() {
     );
 }
 
+/// Has host 2 announce segment 1, which is still in the pool of host 1. Returns that step.
+fn announce_trim(san: &mut San) -> LunStep {
+    let (file, used) = (san.create(2, "a.raw"), SegmentSet::default());
+    san.step(1, LunStep::Refill { grants: 0, used });
+    let trim = LunStep::Trim {
+        trims: 0,
+        file,
+        since: san.record().file(file).unwrap().held_since,
+        segments: (1..2).into(),
+    };
+    san.step(2, trim.clone());
+    trim
+}
+
+#[test]
+fn a_trimmed_segment_becomes_free_once() {
+    let mut san = San::new(FenceClass::Reservation);
+    let trim = announce_trim(&mut san);
+    assert_eq!(san.record().hosts[&HostKey(1)].pool.iter().next(), Some(2));
+    let (trims, segments) = (1, (1..3).into());
+    let trimmed = LunStep::Trimmed { trims, segments };
+    san.step(2, trimmed.clone());
+    assert_eq!(san.create(3, "b.raw").head, 1);
+    // Late copies change nothing, and neither does a host that does not hold the file.
+    for (host, step) in [(2, trim.clone()), (2, trimmed), (3, trim)] {
+        san.step(host, step);
+        assert!(!san.record().may_be_unmapping(HostKey(host)));
+        assert_eq!(san.record().free.iter().next(), Some(7));
+    }
+}
+
+#[test]
+fn an_interrupted_trim_is_reclaimed_with_the_pool() {
+    let mut san = San::new(FenceClass::Reservation);
+    announce_trim(&mut san);
+    san.lose(2);
+    let (host, unused) = (HostKey(2), (1..2).into());
+    assert!(san.record().may_be_unmapping(host));
+    san.step(1, LunStep::Evicted { host });
+    san.step(1, LunStep::Reclaimed { host, unused });
+    assert_eq!(san.record().free.iter().next(), Some(1));
+}
+
+#[test]
+fn trims_wait_for_their_level() {
+    let mut san = San::new(FenceClass::None);
+    san.world.state.level = LUN_TRIMS - 1;
+    san.create(1, "a.raw");
+    let old = san.record();
+    assert!(!serde_json::to_string(&*old).unwrap().contains("trim"));
+    san.world.done(Command::RaiseLevel { to: LUN_TRIMS });
+    assert!(san.record().may_trim && san.record().changed > old.changed);
+}
+
 #[test]
 fn the_first_file_of_a_name_wins() {
     let mut san = San::new(FenceClass::None);
