@@ -201,3 +201,27 @@ async fn export_that_ended_just_before_its_command_fails() -> anyhow::Result<()>
     }
     cluster.wait_progress("db").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_that_ends_without_a_flush_fails() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let folder = tempfile::tempdir()?;
+    machine(&cluster).await?;
+    cluster.stop("db").await?;
+    let (mut client, _disk) = export(&cluster, &folder.path().join("db.nbd")).await?;
+    let monitor = wait_until("the monitor", async || {
+        Ok(Some(cluster.vm("db").await?.monitor_pid).filter(|pid| *pid != 0))
+    })
+    .await?;
+    let monitor = Pid::from_raw(monitor.try_into()?);
+    kill(monitor, Signal::SIGSTOP)?;
+    drop(client.stdin.take());
+    wait_until("the request to end the export", async || {
+        Ok((cluster.vm("db").await?.desired == "stopped").then_some(()))
+    })
+    .await?;
+    kill(monitor, Signal::SIGKILL)?;
+    let ended = tokio::time::timeout(PATIENCE, client.wait()).await??;
+    ensure!(!ended.success() && cluster.vm("db").await?.unflushed());
+    Ok(())
+}

@@ -108,7 +108,13 @@ pub async fn run(c: &Context, args: ExportArgs) -> Result<ExitCode, CliError> {
     if let Some(vm) = reply.vm.filter(|vm| vm.desired != "stopped") {
         return Err(CliError::Local(describe_end(&args.name, &vm.held)));
     }
-    wait_for(&mut connection, &args.name, VmState::Stopped, c.timeout).await?;
+    let vm = wait_for(&mut connection, &args.name, VmState::Stopped, c.timeout).await?;
+    if vm.unflushed() && ended.is_ok() {
+        return Err(CliError::Local(format!(
+            "the export of {0} was stopped before its disks were flushed, so its last writes may be lost; see: clusterctl why {0}",
+            args.name
+        )));
+    }
     if matches!(c.output, Format::Table) && ended.is_ok() {
         eprintln!(
             "✔ ended the export of {}; all writes are on its disks",

@@ -112,6 +112,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         qemu_cpu_removed: vm.qemu_cpu_extras.disabled.iter().cloned().collect(),
         phys_bits: vm.qemu_cpu_extras.phys_bits.into(),
         shutdown_timed_out: vm.shutdown_timed_out,
+        unflushed: vm.ownership.owner.is_none().then_some(vm.ownership.settle),
         shutdown_timeout_s: vm.shutdown_timeout_s().unwrap_or(0),
         freeze_timeout_s: vm.freeze_timeout_s().unwrap_or(0),
         balloon_mib: vm.wishes.balloon_mib.unwrap_or(0),
