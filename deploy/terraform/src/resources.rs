@@ -33,7 +33,7 @@ pub trait Resource {
     /// Creates or updates the object, and returns its state.
     fn apply(&self, change: &mut Change<'_>) -> Result<Value>;
 
-    fn delete(&self, client: &Client, prior: &Value) -> Result<()>;
+    fn delete(&self, change: &mut Change<'_>) -> Result<()>;
 }
 
 pub struct Plan {
@@ -43,7 +43,7 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-/// A creation or an update in progress.
+/// A creation, update or deletion in progress.
 pub struct Change<'a> {
     pub client: &'a Client,
     pub prior: &'a Value,

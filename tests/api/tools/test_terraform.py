@@ -276,11 +276,41 @@ def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
     tofu.write(IMAGE + copy + vm(disk(0, "image = baton_image.copy.name\nlinked = true")))
     assert tofu.plan() == {"baton_vm.db": "delete+create"}
     assert "all of its current disks are deleted" in tofu.apply()
-    assert {it["path"] for it in admin.get("/v1/trash")["files"]} >= set(kept.values())
+    assert {it["path"] for it in admin.get("/v1/trash")["files"]} & set(kept.values()) == {kept[0], kept[2]}
     # In the trash, only a linked disk keeps its image from being deleted.
     assert "trash" in tofu.refusal("")
     assert [it["name"] for it in admin.get("/v1/images")["images"]] == ["copy"]
     admin.post("/v1/trash/empty", {"volume": VOLUME})
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_forced_replacement_keeps_an_attached_file(tofu: Tofu, admin: Rest, has_snapshot: bool) -> None:
+    tofu.apply(vm(PURGE + disk(0) + disk(1)))
+    before = files(admin)
+    tofu.apply(vm(PURGE + disk(0)))
+    devices = disk(0) + disk(1, f'file = "{before[1]}"')
+    tofu.apply(vm(PURGE + devices))
+    if has_snapshot:
+        admin.call("PUT", "/v1/vms/db/snapshots/before")
+    tofu.run("taint", "baton_vm.db")
+    output = tofu.apply(vm('on_destroy = "keep"\n' + devices))
+    assert "are kept as files" in output
+    assert ("with its other disks" in output) == has_snapshot
+    assert files(admin)[0] != before[0]
+    assert files(admin)[1] == before[1]
+
+
+def test_only_a_purge_deletes_disks_without_a_trash(tofu: Tofu, admin: Rest) -> None:
+    retention_s = admin.get("/v1/settings")["trash_retention_s"]
+    tofu.apply(vm(disk(0)))
+    admin.call("PATCH", "/v1/settings", {"trash_retention_s": 0})
+    try:
+        assert "has no trash" in tofu.refusal("")
+        assert files(admin)
+        tofu.apply(vm(PURGE + disk(0)))
+        tofu.apply("")
+    finally:
+        admin.call("PATCH", "/v1/settings", {"trash_retention_s": retention_s})
 
 
 def test_a_running_vm_restarts_only_when_allowed(tofu: Tofu, admin: Rest) -> None:

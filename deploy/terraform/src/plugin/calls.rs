@@ -86,7 +86,7 @@ impl Provider {
             warnings: Vec::new(),
         };
         let result = if planned.is_null() {
-            resource.delete(client, &prior).map(|()| Value::Null)
+            resource.delete(&mut change).map(|()| Value::Null)
         } else {
             resource.apply(&mut change)
         };

@@ -89,8 +89,9 @@ impl Resource for Image {
             .read(planned, &client.get(&path(&planned["name"]))?.json))
     }
 
-    fn delete(&self, client: &Client, prior: &Value) -> Result<()> {
-        client.delete(&path(&prior["id"]), Condition::Always)
+    fn delete(&self, change: &mut Change<'_>) -> Result<()> {
+        let path = path(&change.prior["id"]);
+        change.client.delete(&path, Condition::Always)
     }
 }
 

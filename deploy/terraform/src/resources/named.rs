@@ -176,7 +176,8 @@ impl Resource for Named {
         Ok(json!({ "id": name }))
     }
 
-    fn delete(&self, client: &Client, prior: &Value) -> Result<()> {
-        client.delete(&self.path(&prior["id"]), Condition::Always)
+    fn delete(&self, change: &mut Change<'_>) -> Result<()> {
+        let path = self.path(&change.prior["id"]);
+        change.client.delete(&path, Condition::Always)
     }
 }

@@ -1,5 +1,6 @@
 //! The resource for a QEMU guest. Its ID is the VM's UUID, so a rename or a namesake cannot mislead it.
 
+mod destroy;
 mod devices;
 mod plan;
 mod power;
@@ -13,13 +14,11 @@ use serde_json::{Value, json};
 
 use super::{Change, Plan, Resource};
 use crate::client::{Body, Client, Condition, Reply, escaped};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::schema::{Block, elements, is_unknown, text};
 
 /// The smallest disk that the cluster accepts.
 const DISK_BYTES_MIN: u64 = 64 << 10;
-/// The `path` of a disk that is a whole block device.
-const DEVICE_PATH: &str = "device";
 
 pub struct Vm;
 
@@ -51,44 +50,9 @@ impl Resource for Vm {
         spec::read(change.planned, &view)
     }
 
-    fn delete(&self, client: &Client, prior: &Value) -> Result<()> {
-        let path = path(&prior["id"]);
-        let Some(vm) = find(client, &prior["id"])? else {
-            return Ok(());
-        };
-        // The cluster would refuse too, but only after the guest was shut down.
-        if vm.json["spec"]["protected"] == true {
-            let problem = format!(
-                "{} is protected; apply `protected = false` first",
-                text(&vm.json["name"])
-            );
-            return Err(Error::invalid("protected", problem));
-        }
-        let (keeps, purges) = (
-            prior["on_destroy"] == "keep",
-            prior["on_destroy"] == "purge",
-        );
-        if purges && !may_survive_purge(&vm.json) {
-            power::power_off(client, &path)?
-        } else {
-            power::stop(client, &path)?
-        }
-        let path = format!("{path}?keep_disks={keeps}&purge={purges}");
-        client.delete(&path, Condition::Unchanged(&vm.etag))
+    fn delete(&self, change: &mut Change<'_>) -> Result<()> {
+        destroy::run(change)
     }
-}
-
-/// Whether a purge may leave storage that the guest writes to: a device, a LUN, or a disk that is being detached.
-fn may_survive_purge(view: &Value) -> bool {
-    let spec = &view["spec"];
-    let survives = |disk: &Value| {
-        let is_same = |it: &Value| it["volume"] == disk["volume"] && it["path"] == disk["path"];
-        let stays = view["next"].is_null() || elements(&view["next"]["disks"]).iter().any(is_same);
-        disk["path"] == DEVICE_PATH || !stays
-    };
-    elements(&spec["disks"]).iter().any(survives)
-        || !elements(&spec["san"]["luns"]).is_empty()
-        || !elements(&view["hotplugging"]).is_empty()
 }
 
 fn find(client: &Client, id: &Value) -> Result<Option<Reply>> {

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::destroy::is_attached;
 use super::devices::{match_nics, same_disk};
 use super::schema;
 use crate::error::{Error, Result};
@@ -25,7 +26,7 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     let has_file = (elements(&config["disk"]).iter()).any(|it| !it["file"].is_null());
     // A tainted VM is planned like a new one, and destroyed first.
     if prior.is_null() && has_file && state["on_destroy"] != "keep" {
-        let problem = "replacing this VM would delete the file; set `on_destroy = \"keep\"`";
+        let problem = "a new VM with a file needs `on_destroy = \"keep\"`; if it replaces a VM, first apply that setting alone, without `-replace` and after `untaint`";
         return Err(Error::invalid("file", problem));
     }
     if prior.is_null() || state == prior {
@@ -39,6 +40,7 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     if !announce_replacement(prior, plan) {
         review_disks(prior, plan)?;
         review_cloud_init(prior, plan);
+        review_on_destroy(prior, plan);
     } else if prior["on_destroy"] != "keep" && has_file {
         let problem = "another image replaces the VM, which would delete this file; apply `on_destroy = \"keep\"` first, or remove `file`";
         return Err(Error::invalid("file", problem));
@@ -98,8 +100,14 @@ fn announce_replacement(prior: &Value, plan: &mut Plan) -> bool {
         _ => "all of its current disks are deleted",
     };
     let vm = text(&prior["name"]);
+    let spares = prior["on_destroy"] != "keep" && elements(&prior["disk"]).iter().any(is_attached);
+    let except = if spares {
+        ", except attached or restored ones"
+    } else {
+        ""
+    };
     plan.warnings.push(format!(
-        "{vm} is replaced because a disk's image changes, and {fate}"
+        "{vm} is replaced because a disk's image changes, and {fate}{except}"
     ));
     true
 }
@@ -141,6 +149,14 @@ fn review_disks(prior: &Value, plan: &mut Plan) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// With `-replace`, Terraform first plans an update like any other, and then destroys with the prior state.
+fn review_on_destroy(prior: &Value, plan: &mut Plan) {
+    if prior["on_destroy"] != "keep" && plan.state["on_destroy"] == "keep" {
+        let vm = text(&prior["name"]);
+        plan.warnings.push(format!("the new `on_destroy` of {vm} applies from the next run; a replacement in this run still deletes the disks that were created for it"));
+    }
 }
 
 fn review_cloud_init(prior: &Value, plan: &mut Plan) {

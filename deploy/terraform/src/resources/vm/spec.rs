@@ -55,6 +55,19 @@ pub fn changed(prior: &Value, planned: &Value, view: &Value) -> Result<Value> {
     Ok(spec)
 }
 
+/// A VM's specification without some of its disks.
+pub fn without_disks(view: &Value, removed: &[Value]) -> Value {
+    let mut spec = wanted(view);
+    if let Some(disks) = spec["disks"].as_array_mut() {
+        disks.retain(|disk| {
+            !removed
+                .iter()
+                .any(|it| it["volume"] == disk["volume"] && it["path"] == disk["path"])
+        });
+    }
+    spec
+}
+
 fn disks(prior: &Value, planned: &Value, current: &Value) -> Result<Value> {
     let mut disks = Vec::new();
     for block in elements(planned) {

@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 
-use super::{Vm, may_survive_purge, schema, spec};
+use super::destroy::{attached_disks, may_survive_purge, require_trash};
+use super::{Vm, schema, spec};
 use crate::error::Result;
 use crate::resources::{self, Plan};
 use crate::schema::{elements, is_unknown, unknown};
@@ -62,6 +63,41 @@ fn devices_luns_and_detached_disks_survive_a_purge() {
         vm["next"] = vm["spec"].clone();
         remove(&mut vm["next"]["disks"], 1);
     }));
+}
+
+#[test]
+fn only_an_attached_file_outlives_its_vm() {
+    let mut view = view();
+    let attached = attached_disks(&prior(), &view);
+    let detached = spec::without_disks(&view, &attached);
+    assert_eq!(
+        column(&detached["disks"], "path"),
+        ["boot", "logs", "nvram"]
+    );
+    // An interrupted destroy is repeated with the same state.
+    view["spec"] = detached;
+    assert!(attached_disks(&prior(), &view).is_empty());
+}
+
+#[test]
+fn a_disk_with_a_written_image_is_destroyed() {
+    let planned = plan(|config| config["disk"][2]["image"] = "".into()).unwrap();
+    let state = spec::read(&planned.state, &view()).unwrap();
+    assert!(attached_disks(&state, &view()).is_empty());
+}
+
+#[test]
+fn the_trash_must_exist() {
+    assert!(require_trash("db", &json!({"trash_retention_s": 60})).is_ok());
+    for settings in [json!({"trash_retention_s": 0}), json!({})] {
+        assert!(require_trash("db", &settings).is_err());
+    }
+}
+
+#[test]
+fn a_plan_says_when_keep_takes_effect() {
+    let planned = plan(|config| config["on_destroy"] = "keep".into()).unwrap();
+    assert!(planned.warnings[0].contains("from the next run"));
 }
 
 #[test]
