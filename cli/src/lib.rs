@@ -20,6 +20,7 @@
 //! | [`contexts`] | Saved connections |
 //! | `logins` | The contexts that hold a session |
 //! | `invocation` | [`Context`], the global options |
+//! | `replacement` | Confirms the settings that a change drops |
 //! | `action` | A parsed command |
 //! | `backup_directory` | Local backup directories |
 //! | [`upload`] | Opens, converts and uploads images |
@@ -56,6 +57,7 @@ pub mod output;
 mod password;
 pub mod private_file;
 mod prompt;
+mod replacement;
 #[cfg(test)]
 mod shared_examples;
 pub mod span;

@@ -73,6 +73,7 @@ fn rows() -> Vec<Row> {
         group("volume trash", volume::trash::run, "List, restore or permanently delete the disks in the trash"),
 
         group("network", network::run, "Manage VM networks"),
+        command("network update", network::update, "Change a network. Omitted options keep their values"),
 
         group("image", image::run, "Manage disk, ISO and firmware images"),
         command("image create", image::create::from_vm,
@@ -95,6 +96,7 @@ fn rows() -> Vec<Row> {
         group("migration", migration::run, "Monitor and control live migrations"),
         group("remote", remote::run, "Pair with other clusters and hosts, to move VMs between them"),
         group("rule", rule::run, "Manage VM placement rules"),
+        command("rule update", rule::update, "Change a placement rule. Omitted options keep their values"),
         group("balance", balance::run, "Balance VMs across nodes"),
         group("ha", ha::run, "Inspect, simulate and suspend high availability (HA)"),
         command("capacity", capacity::run, "Show how many more VMs of a size fit in the cluster"),

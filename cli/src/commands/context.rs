@@ -189,13 +189,16 @@ async fn add(
     let on_the_network = Server::parse_all(&servers)?
         .iter()
         .any(|server| matches!(server, Server::Network(_)));
-    if known.contexts.contains_key(name)
-        && !output::confirm(
-            c.yes,
-            &format!("Context {name} already exists. Replace it?"),
-        )?
-    {
-        return Ok(ExitCode::FAILURE);
+    if let Some(entry) = known.contexts.get(name) {
+        let old = view(&known, name, entry);
+        let question = format!(
+            "Context {name} already exists (servers: {}; token: {}). Replace it?",
+            old.servers,
+            shown_or_dash(&old.token_id)
+        );
+        if !output::confirm(c.yes, &question)? {
+            return Ok(ExitCode::FAILURE);
+        }
     }
     let token = match &c.given.token {
         Some(token) => Some(token.clone()),

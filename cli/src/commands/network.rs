@@ -2,18 +2,19 @@
 
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 use proto::admin::{Network, NetworkListRequest, NetworkSetRequest};
 
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::output;
+use crate::replacement::{self, options};
 use crate::value_error::ValueError;
 
 /// Subcommands of `network`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace a VM network.
+    /// Add or replace a VM network. To change single options, use `network update`.
     #[command(alias = "set")]
     #[command(after_help = "\
 Examples:
@@ -44,6 +45,39 @@ Examples:
     },
 }
 
+#[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("changes").required(true).multiple(true).args(["bridge", "vlan", "on"])))]
+#[command(after_help = "\
+Examples:
+  clusterctl network update dmz --on n2=br1
+  clusterctl network update dmz --vlan off")]
+pub(crate) struct UpdateArgs {
+    /// The network's name.
+    name: String,
+    /// The Linux bridge that carries the network on the nodes.
+    #[arg(long)]
+    bridge: Option<String>,
+    /// Put guests in this VLAN, or in none with `off`.
+    #[arg(long, value_name = "NUMBER", value_parser = vlan)]
+    vlan: Option<Vlan>,
+    /// Use a different bridge on one node, or the network's own with `NODE=`. Other nodes keep theirs. Can be repeated.
+    #[arg(long, value_name = "NODE=BRIDGE", value_parser = on_node)]
+    on: Vec<(String, String)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Vlan(Option<u32>);
+
+fn vlan(text: &str) -> Result<Vlan, ValueError> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "" | "off" | "none" => Ok(Vlan(None)),
+        number => number
+            .parse()
+            .map(|id| Vlan(Some(id)))
+            .map_err(|_| ValueError::Expected("a VLAN's number, or off")),
+    }
+}
+
 fn on_node(text: &str) -> Result<(String, String), ValueError> {
     let (node, bridge) = text
         .split_once('=')
@@ -52,70 +86,134 @@ fn on_node(text: &str) -> Result<(String, String), ValueError> {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    let mut api = c.connect().await?.api;
-    let (words, network, remove) = match command {
+    let mut connection = c.connect().await?;
+    match command {
         Command::List => {
-            let networks = api
-                .network_list(NetworkListRequest::default())
-                .await?
-                .into_inner()
-                .networks;
+            let networks = list(&mut connection).await?;
             let rows = networks.iter().map(row).collect();
-            return c.print(
+            c.print(
                 &networks,
                 output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "NODE BRIDGES"], rows),
-            );
+            )
         }
         Command::Add {
             name,
             bridge,
             vlan,
             on,
-        } => (
-            format!("✔ network {name}; to use it: clusterctl vm create NAME --nic {name}"),
-            Network {
+        } => {
+            let networks = list(&mut connection).await?;
+            let before = networks.iter().find(|it| it.name == name);
+            let network = Network {
                 name,
                 bridge,
                 vlan,
                 elsewhere: on.into_iter().collect(),
                 vms: 0,
-            },
-            false,
-        ),
-        Command::Remove { name } => (
-            format!("✔ removed network {name}"),
-            Network {
-                name,
-                ..Network::default()
-            },
-            true,
-        ),
+            };
+            save(c, &mut connection, before, network).await
+        }
+        Command::Remove { name } => {
+            let words = format!("✔ removed network {name}");
+            let request = NetworkSetRequest {
+                change: c.change(),
+                network: Some(Network {
+                    name,
+                    ..Network::default()
+                }),
+                remove: true,
+                create_only: false,
+            };
+            let done = connection.api.network_set(request).await?.into_inner();
+            c.print(&done, words)
+        }
+    }
+}
+
+pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let networks = list(&mut connection).await?;
+    let Some(before) = networks.iter().find(|it| it.name == args.name) else {
+        return Err(replacement::not_found(
+            &format!("network {}", args.name),
+            "network",
+        ));
     };
-    let check = network.name.clone();
+    // A network still lists the nodes that were removed, which a request cannot name.
+    let nodes = super::node::list(&mut connection).await?;
+    let mut elsewhere = before.elsewhere.clone();
+    elsewhere.retain(|node, _| nodes.iter().any(|it| it.name == *node));
+    for (node, bridge) in args.on {
+        if !bridge.is_empty() {
+            elsewhere.insert(node, bridge);
+        } else if !before.elsewhere.contains_key(&node) {
+            super::node::named(&nodes, &node)?;
+        } else {
+            elsewhere.remove(&node);
+        }
+    }
+    let network = Network {
+        name: args.name,
+        bridge: args.bridge.unwrap_or_else(|| before.bridge.clone()),
+        vlan: args.vlan.map_or(before.vlan, |it| it.0),
+        elsewhere,
+        vms: 0,
+    };
+    save(c, &mut connection, Some(before), network).await
+}
+
+async fn list(connection: &mut Connection) -> Result<Vec<Network>, CliError> {
+    let reply = connection.api.network_list(NetworkListRequest::default());
+    Ok(reply.await?.into_inner().networks)
+}
+
+async fn save(
+    c: &Context,
+    connection: &mut Connection,
+    before: Option<&Network>,
+    network: Network,
+) -> Result<ExitCode, CliError> {
+    let name = network.name.clone();
+    let old = before.map(as_options).unwrap_or_default();
+    if !replacement::confirm(c, &format!("network {name}"), &old, &as_options(&network))? {
+        return Ok(ExitCode::FAILURE);
+    }
     let request = NetworkSetRequest {
         change: c.change(),
         network: Some(network),
-        remove,
+        remove: false,
         create_only: false,
     };
-    let done = api.network_set(request).await?.into_inner();
-    if !remove {
-        let warnings = match api.network_list(NetworkListRequest { check }).await {
-            Ok(reply) => reply.into_inner().warnings,
-            Err(status) => vec![format!("cannot check the bridges: {}", status.message())],
-        };
-        for warning in warnings {
-            eprintln!("warning: {warning}");
-        }
+    let done = connection.api.network_set(request).await?.into_inner();
+    let words = format!("✔ network {name}; to use it: clusterctl vm create NAME --nic {name}");
+    let check = NetworkListRequest { check: name };
+    let warnings = match connection.api.network_list(check).await {
+        Ok(reply) => reply.into_inner().warnings,
+        Err(status) => vec![format!("cannot check the bridges: {}", status.message())],
+    };
+    for warning in warnings {
+        eprintln!("warning: {warning}");
     }
     c.print(&done, words)
 }
 
+fn as_options(network: &Network) -> Vec<String> {
+    [
+        options("--bridge", [&network.bridge]),
+        options("--vlan", network.vlan),
+        options("--on", node_bridges(network)),
+    ]
+    .concat()
+}
+
+fn node_bridges(network: &Network) -> Vec<String> {
+    let pairs = network.elsewhere.iter();
+    pairs
+        .map(|(node, bridge)| format!("{node}={bridge}"))
+        .collect()
+}
+
 fn row(network: &Network) -> Vec<String> {
-    let elsewhere = network
-        .elsewhere
-        .iter()
-        .map(|(node, bridge)| format!("{node}={bridge}"));
     vec![
         network.name.clone(),
         network.bridge.clone(),
@@ -124,6 +222,6 @@ fn row(network: &Network) -> Vec<String> {
             .map(|vlan| vlan.to_string())
             .unwrap_or_default(),
         network.vms.to_string(),
-        elsewhere.collect::<Vec<_>>().join(" "),
+        node_bridges(network).join(" "),
     ]
 }

@@ -187,7 +187,7 @@ pub(super) async fn list(connection: &mut Connection) -> Result<Vec<NodeView>, C
         .nodes)
 }
 
-fn named<'n>(nodes: &'n [NodeView], name: &str) -> Result<&'n NodeView, CliError> {
+pub(super) fn named<'n>(nodes: &'n [NodeView], name: &str) -> Result<&'n NodeView, CliError> {
     nodes.iter().find(|node| node.name == name).ok_or_else(|| {
         let known: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         CliError::Refused {

@@ -14,6 +14,7 @@ use proto::token::Secret;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{parse_bytes, parse_mib};
 use crate::output::{self, Format};
+use crate::replacement::{self, list_or, options};
 use crate::value_error::ValueError;
 use crate::{Context, span};
 
@@ -115,16 +116,11 @@ pub(super) fn count(text: &str) -> Result<u64, ValueError> {
 
 impl AllowanceArgs {
     fn over(self, before: Allowance) -> Allowance {
-        let list = |given: Option<Vec<String>>, before: Vec<String>| {
-            let names = given.unwrap_or(before).into_iter();
-            let names = names.map(|name| name.trim().to_owned());
-            names.filter(|name| !name.is_empty()).collect()
-        };
         let limit = |given: Option<Limit>, before| given.map_or(before, |limit| limit.0);
         Allowance {
-            volumes: list(self.volume, before.volumes),
-            networks: list(self.network, before.networks),
-            directories: list(self.directory, before.directories),
+            volumes: list_or(self.volume, before.volumes),
+            networks: list_or(self.network, before.networks),
+            directories: list_or(self.directory, before.directories),
             memory_mib: limit(self.max_memory, before.memory_mib),
             vcpus: limit(self.max_vcpus, before.vcpus),
             storage_bytes: limit(self.max_storage, before.storage_bytes),
@@ -141,13 +137,25 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             allowance,
             ttl,
         } => {
+            let allowance = allowance.over(Allowance::default());
+            let remotes = list(&mut connection, true).await?;
+            // Pairing again without options keeps a paired remote's allowance.
+            let is_replaced = |it: &RemoteView| {
+                it.name == name && (it.state == "invited" || allowance != Allowance::default())
+            };
+            let before = remotes.into_iter().find(is_replaced);
+            let before = before.and_then(|it| it.allowance).unwrap_or_default();
+            let (old, new) = (as_options(&before), as_options(&allowance));
+            if !replacement::confirm(c, &format!("remote {name}"), &old, &new)? {
+                return Ok(ExitCode::FAILURE);
+            }
             let request = RemoteAddRequest {
                 change: c.change(),
                 name: name.clone(),
                 token: pairing_token
                     .map(|it| it.expose().to_owned())
                     .unwrap_or_default(),
-                allowance: Some(allowance.over(Allowance::default())),
+                allowance: Some(allowance),
                 ttl_s: ttl.unwrap_or(0),
             };
             let reply = connection.remotes.remote_add(request).await?.into_inner();
@@ -165,7 +173,12 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Set { name, allowance } => {
             let before = find(&mut connection, &name, true).await?.allowance;
-            let allowance = Some(allowance.over(before.unwrap_or_default()));
+            let before = before.unwrap_or_default();
+            let (old, allowance) = (lists(&before), allowance.over(before));
+            if !replacement::confirm(c, &format!("remote {name}"), &old, &lists(&allowance))? {
+                return Ok(ExitCode::FAILURE);
+            }
+            let allowance = Some(allowance);
             let text = format!("✔ VMs from {name} {}", may_use(allowance.as_ref(), &name));
             let change = c.change();
             let request = RemoteSetRequest {
@@ -233,10 +246,27 @@ async fn find(
     let mut remotes = list(connection, local_only).await?.into_iter();
     remotes
         .find(|remote| remote.name == name)
-        .ok_or_else(|| CliError::Refused {
-            code: "E-NOTFOUND".into(),
-            message: format!("there is no remote {name}; try: clusterctl remote list"),
-        })
+        .ok_or_else(|| replacement::not_found(&format!("remote {name}"), "remote"))
+}
+
+/// The entries of the lists that an option replaces as a whole.
+fn lists(it: &Allowance) -> Vec<String> {
+    [
+        options("--volume", &it.volumes),
+        options("--network", &it.networks),
+        options("--dir", &it.directories),
+    ]
+    .concat()
+}
+
+fn as_options(it: &Allowance) -> Vec<String> {
+    [
+        lists(it),
+        options("--max-memory", it.memory_mib.map(mebibytes)),
+        options("--max-vcpus", it.vcpus),
+        options("--max-storage", it.storage_bytes.map(output::bytes)),
+    ]
+    .concat()
 }
 
 fn accepts(allowance: Option<&Allowance>) -> bool {

@@ -2,18 +2,19 @@
 
 use std::process::ExitCode;
 
-use clap::{Subcommand, ValueEnum};
+use clap::{ArgAction, ArgGroup, Subcommand, ValueEnum};
 use proto::admin::{Rule, RuleKind, RuleListRequest, RuleSetRequest};
 
 use super::node::{label, labels_text};
 use crate::Context;
-use crate::client::CliError;
+use crate::client::{CliError, Connection};
 use crate::output::{self, Format};
+use crate::replacement::{self, list_or, options};
 
 /// Subcommands of `rule`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace a placement rule.
+    /// Add or replace a placement rule. To change single options, use `rule update`.
     #[command(after_help = "\
 Examples:
   clusterctl rule set db-apart anti-affinity --vm db1,db2
@@ -39,10 +40,10 @@ Examples:
         #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
         label: Vec<(String, String)>,
         /// Make the rule a preference, which never keeps a VM from running.
-        #[arg(long)]
+        #[arg(long, action = ArgAction::Set, default_value = "false", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         soft: bool,
         /// For anti-affinity: keep the VMs in different fault domains.
-        #[arg(long)]
+        #[arg(long, action = ArgAction::Set, default_value = "false", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         by_domain: bool,
     },
     /// Remove a placement rule.
@@ -52,6 +53,66 @@ Examples:
     },
     /// List placement rules and their violations.
     List,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "clusterctl rule update <OPTIONS> <NAME>")]
+#[command(group(ArgGroup::new("changes").required(true).multiple(true).args([
+    "vm", "tag", "node", "label", "soft", "by_domain",
+])))]
+#[command(after_help = "\
+Examples:
+  clusterctl rule update db-apart --vm db1,db2,db3
+  clusterctl rule update web-spread --soft=false")]
+pub(crate) struct UpdateArgs {
+    /// The rule's name.
+    name: String,
+    /// Replace the VMs with these comma-separated ones. An empty value clears this list, or any other.
+    #[arg(long, value_delimiter = ',')]
+    vm: Option<Vec<String>>,
+    /// Replace the tags with these comma-separated ones.
+    #[arg(long, value_delimiter = ',')]
+    tag: Option<Vec<String>>,
+    /// Replace the nodes with these comma-separated ones.
+    #[arg(long, value_delimiter = ',')]
+    node: Option<Vec<String>>,
+    /// Replace the node labels with these comma-separated ones.
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
+    label: Option<Vec<String>>,
+    /// Make the rule a preference, or a requirement with --soft=false.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    soft: Option<bool>,
+    /// For anti-affinity: keep the VMs in different fault domains.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    by_domain: Option<bool>,
+}
+
+impl UpdateArgs {
+    fn over(self, before: Rule) -> Result<Rule, CliError> {
+        let kind = match (before.kind(), self.soft) {
+            (RuleKind::PreferredOwners, Some(false)) => RuleKind::PossibleOwners,
+            (kind, _) => kind,
+        };
+        // The server would ignore the nodes.
+        if self.node.is_some() && matches!(kind, RuleKind::Affinity | RuleKind::AntiAffinity) {
+            return Err(CliError::local(
+                "--node is for possible-owners and preferred-owners rules",
+            ));
+        }
+        let labels = list_or(self.label, label_pairs(&before));
+        let labels: Result<_, &str> = labels.iter().map(|it| label(it)).collect();
+        Ok(Rule {
+            name: self.name,
+            kind: kind.into(),
+            vms: list_or(self.vm, before.vms),
+            nodes: list_or(self.node, before.nodes),
+            soft: self.soft.unwrap_or(before.soft),
+            tags: list_or(self.tag, before.tags),
+            labels: labels.map_err(|problem| CliError::Local(format!("--label: {problem}")))?,
+            by_domain: self.by_domain.unwrap_or(before.by_domain),
+            violations: Vec::new(),
+        })
+    }
 }
 
 /// Types of placement rules.
@@ -80,9 +141,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             soft,
             by_domain,
         } => {
-            if soft || by_domain || !tag.is_empty() || !label.is_empty() {
-                connection.require_scheduler().await?;
-            }
             let kind = match kind {
                 Kind::Affinity => RuleKind::Affinity,
                 Kind::AntiAffinity => RuleKind::AntiAffinity,
@@ -100,24 +158,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 by_domain,
                 violations: Vec::new(),
             };
-            let request = RuleSetRequest {
-                change: c.change(),
-                rule: Some(rule),
-                remove: false,
-                create_only: false,
-            };
-            let done = connection.api.rule_set(request).await?.into_inner();
-            match c.output {
-                Format::Json => output::json(&done)?,
-                Format::Table => {
-                    output::text(format!("✔ rule {name} is set"))?;
-                    // The change is made, so a failed lookup must not fail the command.
-                    let listed = connection.api.rule_list(RuleListRequest {}).await;
-                    let mut rules = listed.map(|it| it.into_inner().rules).unwrap_or_default();
-                    rules.retain(|rule| rule.name == name);
-                    print_violations(&rules)?;
-                }
-            }
+            let rules = list(&mut connection).await?;
+            let before = rules.iter().find(|it| it.name == name);
+            return save(c, &mut connection, before, rule).await;
         }
         Command::Remove { name } => {
             let request = RuleSetRequest {
@@ -136,12 +179,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::List => {
-            let rules = connection
-                .api
-                .rule_list(RuleListRequest {})
-                .await?
-                .into_inner()
-                .rules;
+            let rules = list(&mut connection).await?;
             match c.output {
                 Format::Json => output::json(&rules)?,
                 Format::Table => {
@@ -156,6 +194,82 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, CliError> {
+    let mut connection = c.connect().await?;
+    let rules = list(&mut connection).await?;
+    let Some(before) = rules.iter().find(|it| it.name == args.name) else {
+        return Err(replacement::not_found(
+            &format!("rule {}", args.name),
+            "rule",
+        ));
+    };
+    // A rule still lists the nodes that were removed, which a request cannot name.
+    let nodes = super::node::list(&mut connection).await?;
+    let mut rule = before.clone();
+    rule.nodes
+        .retain(|node| nodes.iter().any(|it| it.name == *node));
+    save(c, &mut connection, Some(before), args.over(rule)?).await
+}
+
+async fn list(connection: &mut Connection) -> Result<Vec<Rule>, CliError> {
+    let reply = connection.api.rule_list(RuleListRequest {}).await?;
+    Ok(reply.into_inner().rules)
+}
+
+async fn save(
+    c: &Context,
+    connection: &mut Connection,
+    before: Option<&Rule>,
+    rule: Rule,
+) -> Result<ExitCode, CliError> {
+    if rule.soft || rule.by_domain || !rule.tags.is_empty() || !rule.labels.is_empty() {
+        connection.require_scheduler().await?;
+    }
+    let name = rule.name.clone();
+    let old = before.map(as_options).unwrap_or_default();
+    if !replacement::confirm(c, &format!("rule {name}"), &old, &as_options(&rule))? {
+        return Ok(ExitCode::FAILURE);
+    }
+    let request = RuleSetRequest {
+        change: c.change(),
+        rule: Some(rule),
+        remove: false,
+        create_only: false,
+    };
+    let done = connection.api.rule_set(request).await?.into_inner();
+    c.print(&done, format!("✔ rule {name} is set"))?;
+    if c.output == Format::Table {
+        // The change is made, so a failed lookup must not fail the command.
+        let mut rules = list(connection).await.unwrap_or_default();
+        rules.retain(|rule| rule.name == name);
+        print_violations(&rules)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn as_options(rule: &Rule) -> Vec<String> {
+    let (kind, soft) = match rule.kind() {
+        RuleKind::Affinity => ("affinity", rule.soft),
+        RuleKind::AntiAffinity => ("anti-affinity", rule.soft),
+        RuleKind::PossibleOwners if !rule.soft => ("possible-owners", false),
+        RuleKind::PossibleOwners | RuleKind::PreferredOwners => ("preferred-owners", false),
+        RuleKind::Unknown => ("an unknown rule type", rule.soft),
+    };
+    let mut all = vec![kind.to_owned()];
+    all.extend(options("--vm", &rule.vms));
+    all.extend(options("--tag", &rule.tags));
+    all.extend(options("--node", &rule.nodes));
+    all.extend(options("--label", label_pairs(rule)));
+    all.extend(soft.then(|| "--soft".to_owned()));
+    all.extend(rule.by_domain.then(|| "--by-domain".to_owned()));
+    all
+}
+
+fn label_pairs(rule: &Rule) -> Vec<String> {
+    let pairs = rule.labels.iter();
+    pairs.map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 fn print_violations(rules: &[Rule]) -> Result<(), CliError> {

@@ -10,6 +10,7 @@ use crate::client::{self, CliError, Connection};
 use crate::commands::token::{Role, scope};
 use crate::output::{self, Format};
 use crate::password::PasswordArgs;
+use crate::replacement;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
@@ -172,11 +173,18 @@ async fn add(c: &Context, args: AddArgs) -> Result<ExitCode, CliError> {
 
 async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
+    let is_named = |user: &UserView| user.name.eq_ignore_ascii_case(args.name.trim());
+    let before = list(&mut connection).await?.into_iter().find(is_named);
+    let before = before.unwrap_or_default();
+    let object = format!("user {}", before.name);
+    if !args.tag.is_empty()
+        && !replacement::confirm_list(c, &object, "--tag", &before.tags, &args.tag)?
+    {
+        return Ok(ExitCode::FAILURE);
+    }
     let (mut password, mut had_totp) = (None, false);
     if args.reset_password || args.password.is_given() {
-        let is_named = |user: &UserView| user.name.eq_ignore_ascii_case(args.name.trim());
-        let users = list(&mut connection).await?;
-        had_totp = users.iter().any(|user| is_named(user) && user.has_totp);
+        had_totp = before.has_totp;
         password = Some(args.password.read_new()?);
     }
     let (disabled, require_totp) = (args.disabled(), args.requires_totp());

@@ -48,6 +48,9 @@ fn the_most_specific_row_runs() {
         ("vm rm web --purge", "vm delete"),
         ("vm snapshot delete web old", "vm"),
         ("volume show vol-a", "volume show"),
+        ("network update dmz --vlan off", "network update"),
+        ("rule update apart --soft=false", "rule update"),
+        ("rule set apart --soft affinity --tag a", "rule"),
         ("backup key list", "backup key"),
         ("dev up --lun 1GiB", "dev up"),
         ("plan export", "plan"),
@@ -66,7 +69,8 @@ fn verbs_come_in_pairs() {
         let has = |name: &str| command.get_subcommands().any(|it| it.get_name() == name);
         assert!(!has("add") || (has("remove") && !has("delete")), "{path}");
         assert!(!has("remove") || has("add") || has("set"), "{path}");
-        for verb in "new destroy rm ls get info edit update modify".split(' ') {
+        assert!(!has("update") || has("add") || has("set"), "{path}");
+        for verb in "new destroy rm ls get info edit modify".split(' ') {
             assert!(!has(verb), "{path} {verb}");
         }
     }

@@ -34,7 +34,7 @@ impl Workstation {
         Ok(home)
     }
 
-    fn new() -> anyhow::Result<Workstation> {
+    pub(super) fn new() -> anyhow::Result<Workstation> {
         let home = tempfile::tempdir()?;
         for (name, text) in [
             ("plain", PASSWORD.to_owned()),
@@ -65,7 +65,7 @@ impl Workstation {
     }
 
     /// Starts `clusterctl` with a terminal as its standard input and standard error.
-    fn terminal(&self, line: &str) -> anyhow::Result<Terminal> {
+    pub(super) fn terminal(&self, line: &str) -> anyhow::Result<Terminal> {
         let pty = nix::pty::openpty(None, None)?;
         let child = tokio::process::Command::new(clusterctl::local::program("clusterctl")?)
             .args(line.split(' '))
@@ -85,7 +85,7 @@ impl Workstation {
     }
 }
 
-struct Terminal {
+pub(super) struct Terminal {
     child: tokio::process::Child,
     keyboard: File,
     output: tokio::fs::File,
@@ -104,12 +104,12 @@ impl Terminal {
         Ok(())
     }
 
-    async fn answer(&mut self, prompt: &str, line: &str) -> anyhow::Result<()> {
+    pub(super) async fn answer(&mut self, prompt: &str, line: &str) -> anyhow::Result<()> {
         self.wait_for(prompt).await?;
         Ok(writeln!(self.keyboard, "{line}")?)
     }
 
-    async fn json(self) -> anyhow::Result<Value> {
+    pub(super) async fn json(self) -> anyhow::Result<Value> {
         let output = tokio::time::timeout(PATIENCE, self.child.wait_with_output()).await??;
         ensure!(output.status.success(), "{output:?}\n{}", self.screen);
         Ok(serde_json::from_slice(&output.stdout)?)

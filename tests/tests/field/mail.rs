@@ -65,9 +65,8 @@ async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
         "mail set --to ops@example.com --security tls --port {}",
         server.tls_port
     );
-    cluster
-        .does(&format!("{tls} --password-file {wrong}"))
-        .await?;
+    let line = format!("{tls} --password-file {wrong}");
+    super::replacements::drops(&cluster, &line, &["--to nobody@example.com"]).await?;
     cluster.refuses("mail test", "wrong password").await?;
     cluster
         .does(&format!("{tls} --password-file {right}"))

@@ -47,6 +47,7 @@ mod readme;
 mod recovery;
 mod redirection;
 mod remotes;
+mod replacements;
 mod requests;
 mod restores_in_place;
 mod scheduling;

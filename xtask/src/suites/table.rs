@@ -76,6 +76,7 @@ pub const CLUSTER: Suite = Suite {
         "tests/tests/field::recovery::restored_cluster_runs_its_vms",
         "!tests/tests/field::remotes",
         "tests/tests/field::remotes::vm_moves_with_its_disks_and_snapshots",
+        "!tests/tests/field::replacements",
         "!tests/tests/field::scheduling",
         "!tests/tests/field::sessions::file_faults",
         "!tests/tests/field::sick_hosts",

@@ -7,18 +7,17 @@ mod document;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use proto::admin::vm_spec::Boot;
-use proto::admin::{CloudInit, VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
+use proto::admin::{VmApplyReply, VmApplyRequest, VmSpec, VmState, VmView};
 use proto::cloud_init::user_data;
 use serde::Serialize;
 
 pub use self::document::Document;
 use super::changes::{self, Change};
-use super::{clone, power};
+use super::{clone, cloud_init, power};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::Format;
-use crate::{operations, output, text_file};
+use crate::{operations, output, replacement, text_file};
 
 /// Enough for several hundred ordinary VMs, or seven with the largest user data.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -170,18 +169,11 @@ async fn plan(
     Ok(Plan { request, dry_run })
 }
 
-fn cloud_init(spec: &VmSpec) -> Option<&CloudInit> {
-    match &spec.boot {
-        Some(Boot::Disk(boot)) => boot.cloud_init.as_ref(),
-        _ => None,
-    }
-}
-
 /// Warns of changed data that cloud-init will ignore. Running it again unasked would replace the SSH host keys.
 fn cloud_init_warning(reply: &VmApplyReply) -> Option<String> {
     let vm = reply.after.as_ref()?;
     let [before, after] = [reply.before.as_ref()?, vm].map(changes::desired_spec);
-    let (before, after) = (cloud_init(&before)?, cloud_init(&after)?);
+    let (before, after) = (cloud_init::of(&before)?, cloud_init::of(&after)?);
     (before != after && before.generation() == after.generation()).then(|| {
         format!(
             "a guest that has booted ignores changed cloud-init data; to apply it at the next start, \
@@ -194,7 +186,7 @@ fn cloud_init_warning(reply: &VmApplyReply) -> Option<String> {
 /// Checks new user data, which an older server does not. Data that the VM already has must not block other changes.
 fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<(), CliError> {
     fn of(spec: &VmSpec) -> Option<&str> {
-        Some(&cloud_init(spec)?.user_data)
+        Some(&cloud_init::of(spec)?.user_data)
     }
     let before = before.map(changes::desired_spec);
     match request.spec.as_ref().and_then(of) {
@@ -212,7 +204,16 @@ fn confirm_removals(c: &Context, plans: &[Plan]) -> Result<bool, CliError> {
         let (Some(before), Some(after)) = (&dry_run.before, &dry_run.after) else {
             continue;
         };
-        for removed in changes::of(before, after).iter().filter(|it| it.detaches()) {
+        let changes = changes::of(before, after);
+        // An omitted field returns to its default, so any changed value may be a surprise.
+        let replaced = changes
+            .iter()
+            .filter(|it| it.from.is_some() && !it.detaches());
+        let replaced: Vec<String> = replaced.map(Change::to_string).collect();
+        if !replacement::confirm(c, &format!("VM {}", request.name), &replaced, &[])? {
+            return Ok(false);
+        }
+        for removed in changes.iter().filter(|it| it.detaches()) {
             let (disk, name) = (&removed.what, &request.name);
             let question = format!("Remove {disk} from {name}? Its file is kept.");
             if !output::confirm(c.yes, &question)? {
@@ -339,7 +340,8 @@ fn creation(name: String, is_plan: bool) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::DiskBoot;
+    use proto::admin::vm_spec::Boot;
+    use proto::admin::{CloudInit, DiskBoot};
 
     use super::*;
 

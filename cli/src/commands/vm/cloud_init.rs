@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use proto::admin::vm_spec::Boot;
 use proto::admin::{CloudInit, CloudInitOptions, NicSpec, VmSpec};
 use proto::cloud_init::{generate, options_of, password, ssh_keys};
 
 use super::devices::qemu_config;
 use crate::client::CliError;
-use crate::{text_file, user_data};
+use crate::{Context, replacement, text_file, user_data};
 
 /// Twice what cloud-init's data can hold, for comments or UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
@@ -170,6 +171,38 @@ impl CloudInitChanges {
         *stored = Some(edited);
         Ok(())
     }
+}
+
+/// Confirms the keys and addresses that a change drops. The table of changes shows only the size of cloud-init's data.
+pub(super) fn confirm(
+    c: &Context,
+    vm: &str,
+    before: &VmSpec,
+    after: &VmSpec,
+) -> Result<bool, CliError> {
+    if of(before) == of(after) {
+        return Ok(true);
+    }
+    replacement::confirm(c, &format!("VM {vm}"), &lists(before), &lists(after))
+}
+
+pub(super) fn of(spec: &VmSpec) -> Option<&CloudInit> {
+    match &spec.boot {
+        Some(Boot::Disk(boot)) => boot.cloud_init.as_ref(),
+        _ => None,
+    }
+}
+
+fn lists(spec: &VmSpec) -> Vec<String> {
+    let options = of(spec).and_then(|it| options_of(it, &spec.nics).options);
+    let options = options.unwrap_or_default();
+    [
+        replacement::options("--ssh-key", &options.ssh_keys),
+        replacement::options("--address", &options.addresses),
+        replacement::options("--gateway", &options.gateways),
+        replacement::options("--dns", &options.dns),
+    ]
+    .concat()
 }
 
 #[cfg(test)]

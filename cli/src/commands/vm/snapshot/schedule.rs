@@ -1,7 +1,10 @@
 //! `clusterctl vm snapshot schedule`: defines and lists snapshot schedules.
 
+mod times;
+
 use std::process::ExitCode;
 
+use clap::ArgGroup;
 use proto::admin::{
     Retention, SnapshotScheduleListRequest, SnapshotScheduleSetRequest, SnapshotScheduleSpec,
     SnapshotScheduleView,
@@ -11,6 +14,7 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::backup::schedule::{TimeArgs, interval, retention_rules};
 use crate::output::{self, Format};
+use crate::replacement::{self, list_or, options};
 
 /// `vm snapshot schedule`.
 #[derive(Debug, clap::Subcommand)]
@@ -23,6 +27,11 @@ Examples:
   clusterctl vm snapshot schedule set hourly --tag prod --every 1h --keep-last 12 --keep-daily 7"
     )]
     Set(SetArgs),
+    /// Change a schedule. Omitted options keep their values, and a count of 0 removes a retention rule.
+    #[command(after_help = "\
+Examples:
+  clusterctl vm snapshot schedule update hourly --keep-weekly 4")]
+    Update(UpdateArgs),
     /// List the schedules, and the VMs whose snapshots were refused.
     #[command(alias = "ls")]
     List,
@@ -36,6 +45,7 @@ Examples:
 
 /// `vm snapshot schedule set`.
 #[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("retention").required(true).multiple(true).args(KEEP_OPTIONS)))]
 pub struct SetArgs {
     /// The schedule's name.
     name: String,
@@ -52,7 +62,28 @@ pub struct SetArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = true)]
+#[command(override_usage = "clusterctl vm snapshot schedule update <OPTIONS> <NAME>")]
+#[command(group(ArgGroup::new("changes").required(true).multiple(true).args(KEEP_OPTIONS).args([
+    "vm", "tag", "every", "at", "on",
+])))]
+pub struct UpdateArgs {
+    /// The schedule's name.
+    name: String,
+    /// Replace the VMs with these comma-separated ones. An empty value removes all.
+    #[arg(long, value_delimiter = ',')]
+    vm: Option<Vec<String>>,
+    /// Replace the tags with these comma-separated ones. An empty value removes all.
+    #[arg(long, value_delimiter = ',')]
+    tag: Option<Vec<String>>,
+    #[command(flatten)]
+    times: times::TimeChanges,
+    #[command(flatten)]
+    keep: KeepArgs,
+}
+
+const KEEP_OPTIONS: [&str; 4] = ["keep_last", "keep_daily", "keep_weekly", "keep_monthly"];
+
+#[derive(Debug, clap::Args)]
 struct KeepArgs {
     /// Keep the newest N snapshots.
     #[arg(long, value_name = "N")]
@@ -68,13 +99,25 @@ struct KeepArgs {
     keep_monthly: Option<u32>,
 }
 
+impl KeepArgs {
+    fn over(&self, before: Retention) -> Retention {
+        Retention {
+            last: self.keep_last.unwrap_or(before.last),
+            daily: self.keep_daily.unwrap_or(before.daily),
+            weekly: self.keep_weekly.unwrap_or(before.weekly),
+            monthly: self.keep_monthly.unwrap_or(before.monthly),
+        }
+    }
+}
+
 pub(super) async fn run(
     c: &Context,
     connection: &mut Connection,
     command: Command,
 ) -> Result<ExitCode, CliError> {
+    let schedules = list(connection).await?;
     let (name, spec) = match command {
-        Command::List => return print(c, &list(connection).await?),
+        Command::List => return print(c, &schedules),
         Command::Remove { name } => (name, None),
         Command::Set(args) => {
             let (every_s, offset_s) = args.times.interval_and_offset_s()?;
@@ -83,16 +126,32 @@ pub(super) async fn run(
                 tags: args.tag,
                 every_s,
                 offset_s,
-                retention: Some(Retention {
-                    last: args.keep.keep_last.unwrap_or(0),
-                    daily: args.keep.keep_daily.unwrap_or(0),
-                    weekly: args.keep.keep_weekly.unwrap_or(0),
-                    monthly: args.keep.keep_monthly.unwrap_or(0),
-                }),
+                retention: Some(args.keep.over(Retention::default())),
+            };
+            (args.name, Some(spec))
+        }
+        Command::Update(args) => {
+            let Some(before) = definition(&schedules, &args.name) else {
+                let object = format!("snapshot schedule {}", args.name);
+                return Err(replacement::not_found(&object, "vm snapshot schedule"));
+            };
+            let (every_s, offset_s) = args.times.over(before.every_s, before.offset_s)?;
+            let spec = SnapshotScheduleSpec {
+                vms: list_or(args.vm, before.vms),
+                tags: list_or(args.tag, before.tags),
+                every_s,
+                offset_s,
+                retention: Some(args.keep.over(before.retention.unwrap_or_default())),
             };
             (args.name, Some(spec))
         }
     };
+    if let (Some(old), Some(new)) = (definition(&schedules, &name), &spec) {
+        let object = format!("snapshot schedule {name}");
+        if !replacement::confirm(c, &object, &as_options(&old), &as_options(new))? {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
     let request = SnapshotScheduleSetRequest {
         create_only: false,
         change: c.change(),
@@ -118,6 +177,29 @@ async fn list(connection: &mut Connection) -> Result<Vec<SnapshotScheduleView>, 
     let request = SnapshotScheduleListRequest {};
     let reply = connection.templates.snapshot_schedule_list(request).await?;
     Ok(reply.into_inner().schedules)
+}
+
+/// Returns a schedule's definition, including the VMs that it covers again when they return.
+fn definition(schedules: &[SnapshotScheduleView], name: &str) -> Option<SnapshotScheduleSpec> {
+    let schedule = schedules.iter().find(|it| it.name == name)?;
+    let mut spec = schedule.spec.clone()?;
+    spec.vms.extend_from_slice(&schedule.absent_vms);
+    Some(spec)
+}
+
+fn as_options(spec: &SnapshotScheduleSpec) -> Vec<String> {
+    let keep = spec.retention.unwrap_or_default();
+    let rule = |flag: &str, count: u32| options(flag, (count > 0).then_some(count));
+    [
+        options("--vm", &spec.vms),
+        options("--tag", &spec.tags),
+        times::as_options(spec.every_s, spec.offset_s),
+        rule("--keep-last", keep.last),
+        rule("--keep-daily", keep.daily),
+        rule("--keep-weekly", keep.weekly),
+        rule("--keep-monthly", keep.monthly),
+    ]
+    .concat()
 }
 
 fn row(schedule: &SnapshotScheduleView) -> Vec<String> {

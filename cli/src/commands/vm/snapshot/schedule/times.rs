@@ -1,0 +1,88 @@
+//! Changes parts of a schedule's interval and offset, and writes them as options.
+
+use crate::client::CliError;
+use crate::commands::backup::schedule::interval;
+use crate::span;
+use crate::value_error::ValueError;
+
+const DAY_S: u32 = 86_400;
+const WEEK_S: u32 = 7 * DAY_S;
+
+/// From the Unix epoch on, which was a Thursday.
+const WEEKDAYS: [&str; 7] = [
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+];
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TimeChanges {
+    /// The interval, such as 6h.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
+    every: Option<u32>,
+    /// The time of day, in UTC.
+    #[arg(long, value_name = "HH:MM", value_parser = time_of_day_s)]
+    at: Option<u32>,
+    /// The day of the week, such as sun.
+    #[arg(long, value_name = "DAY", value_parser = weekday)]
+    on: Option<u32>,
+}
+
+impl TimeChanges {
+    /// Returns the new interval and offset.
+    pub(super) fn over(&self, every_s: u32, offset_s: u32) -> Result<(u32, u32), CliError> {
+        let every_s = self.every.unwrap_or(every_s);
+        if self.on.is_some() && !every_s.is_multiple_of(WEEK_S) {
+            return Err(CliError::local(
+                "--on needs an interval of whole weeks, such as --every 7d",
+            ));
+        }
+        let day_s = self.on.unwrap_or(offset_s / DAY_S) * DAY_S;
+        Ok((
+            every_s,
+            day_s.saturating_add(self.at.unwrap_or(offset_s % DAY_S)),
+        ))
+    }
+}
+
+pub(super) fn as_options(every_s: u32, offset_s: u32) -> Vec<String> {
+    let minutes = offset_s % DAY_S / 60;
+    let mut options = vec![
+        format!("--every {}", interval(every_s)),
+        format!("--at {:02}:{:02}", minutes / 60, minutes % 60),
+    ];
+    if every_s.is_multiple_of(WEEK_S) {
+        options.push(format!(
+            "--on {}",
+            WEEKDAYS[(offset_s / DAY_S % 7) as usize]
+        ));
+    }
+    options
+}
+
+fn interval_s(text: &str) -> Result<u32, ValueError> {
+    let seconds = span::lifetime_s(text.trim())?;
+    u32::try_from(seconds).map_err(|_| ValueError::IntervalTooLong)
+}
+
+fn time_of_day_s(text: &str) -> Result<u32, ValueError> {
+    let parse = || {
+        let (hours, minutes) = text.trim().split_once(':')?;
+        let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
+        (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
+    };
+    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59, in UTC"))
+}
+
+fn weekday(text: &str) -> Result<u32, ValueError> {
+    let text = text.trim().to_lowercase();
+    let day = WEEKDAYS
+        .iter()
+        .position(|day| text.len() >= 2 && day.starts_with(&text));
+    day.map(|day| day as u32)
+        .ok_or(ValueError::Expected("a day, such as mon or sunday"))
+}
