@@ -144,3 +144,6 @@ impl SnapshotHistory {
             }
     }
 }
+
+#[cfg(test)]
+mod tests;

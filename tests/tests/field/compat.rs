@@ -3,6 +3,7 @@
 mod api;
 mod archive;
 mod command_line;
+mod file_records;
 mod output;
 mod record;
 mod routes;

@@ -70,6 +70,7 @@ mod uplinks;
 mod usage_history;
 mod vm_edits;
 mod vm_ids;
+mod volume_records;
 mod watchdogs;
 
 use std::net::IpAddr;

@@ -218,3 +218,6 @@ impl Vm {
         id
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -105,8 +105,14 @@ impl Session {
     }
 
     pub async fn run(&mut self, release: &Release, script: &str) -> anyhow::Result<()> {
+        let ran = self.run_text(release, &release.read(script)?).await;
+        ran.with_context(|| release.0.join(script).display().to_string())
+    }
+
+    /// Runs lines that need not be in a fixture.
+    pub async fn run_text(&mut self, release: &Release, script: &str) -> anyhow::Result<()> {
         let fixture = release.0.display().to_string();
-        for line in lines(&release.read(script)?) {
+        for line in lines(script) {
             let expand = |word: &str| {
                 let word = word
                     .replace("{fixture}", &fixture)
@@ -120,7 +126,7 @@ impl Session {
             println!("{line}");
             self.step(line, &words)
                 .await
-                .with_context(|| format!("{fixture}/{script}: {line}"))?;
+                .with_context(|| line.to_owned())?;
         }
         Ok(())
     }

@@ -1,18 +1,25 @@
+mod comparison;
+mod images;
+mod records;
+mod space;
+
 use crate::ReleaseReason;
 use crate::ids::{NodeId, Token, VmId, VolumeId};
 use crate::operations::control::Controller;
 use crate::operations::{Ending, OperationCommand, Report, Task};
-use crate::replicated::command::{Command, PreparationStep, SchedulingCommand};
+use crate::replicated::command::{Command, PreparationStep, SchedulingCommand, VolumeChange};
 use crate::replicated::event::Why;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    Desired, DiskSource, DiskSpec, FenceClass, ImageChange, Leftover, MigrationCause, TrashOrigin,
-    Trashed, VmSpec, VolumeListing,
+    Backing, Contents, Desired, DiskSource, DiskSpec, FenceClass, FileRecord, ImageChange,
+    Leftover, MigrationCause, TrashOrigin, Trashed, VmSpec, VolumeListing,
 };
 use crate::scheduling::fleet::Observed;
 use crate::testing::{World, disk, hash, name, pc, qemu, spec};
 
 const NODE: NodeId = NodeId(1);
+/// The disk of the VM that [`create`] makes.
+const FILE: &str = "web.raw";
 
 fn image(change: ImageChange) -> Command {
     let name = name("base");
@@ -109,6 +116,44 @@ fn report_filled(world: &World, vm: VmId, token: Token) -> Command {
     })
 }
 
+fn add_library(world: &mut World) -> VolumeId {
+    world.done(Command::AddVolume {
+        name: name("library"),
+        url: "nfs://10.0.0.9/library".into(),
+        uuid: "library".into(),
+        fence: FenceClass::GidToken,
+        settle_ms: 0,
+        size_bytes: 1 << 30,
+        nodes: Default::default(),
+        tls_ca: None,
+    });
+    VolumeId(world.state.applied.0)
+}
+
+fn start_task(task: Task) -> Command {
+    operation(OperationCommand::Start {
+        task: Box::new(task),
+        client_key: None,
+        resume: false,
+    })
+}
+
+fn assert_refused(world: &mut World, command: Command, words: &str) {
+    let refused = world.refused(command).to_string();
+    assert!(refused.contains(words), "{refused}");
+}
+
+fn record_of(since: Token, contents: Contents) -> FileRecord {
+    FileRecord { since, contents }
+}
+
+fn backing_of(world: &World, vm: VmId) -> Backing {
+    *world.vm(vm).disks[0]
+        .backing
+        .clone()
+        .expect("a backed disk")
+}
+
 fn is_backed(world: &World, vm: VmId) -> bool {
     world.vm(vm).disks[0].backing.is_some()
 }
@@ -155,11 +200,7 @@ fn stopping_ends_the_operation_and_cancelling_links_the_disk() {
     world.done(operation(OperationCommand::Cancel { id }));
     settle(&mut world);
     assert!(world.state.fill_of(vm).is_none());
-    world.done(operation(OperationCommand::Start {
-        task: Box::new(Task::Fill { vm }),
-        client_key: None,
-        resume: false,
-    }));
+    world.done(start_task(Task::Fill { vm }));
     assert_eq!(world.vm(vm).unfilled_disks().count(), 1);
 }
 
@@ -239,44 +280,18 @@ fn adopted_disk_finds_its_image_by_its_map() {
 }
 
 #[test]
-fn recovered_record_follows_the_map_on_the_volume() {
-    for has_map in [true, false] {
+fn upgraded_cluster_without_a_trash_copies_images_in_full() {
+    for (retention_s, source, is_shared) in [
+        (0, filled(), false),
+        (0, linked(), true),
+        (1_000, filled(), true),
+    ] {
         let mut world = world_with_image();
-        let vm = create(&mut world, filled());
-        world.recover();
-        let known = world.vm(vm);
-        let maps = known.map_files().into_iter().filter(|_| has_map);
-        let files = known.disks.iter().cloned().chain(maps);
-        let listing = VolumeListing {
-            files: (files.map(|it| (it.path, (it.size_bytes, it.since)))).collect(),
-            definitions: Default::default(),
-        };
-        world.done(world.state.compare_volume(world.volume(), &listing));
-        assert!(world.vm(vm).disks[0].made);
-        assert_eq!(is_backed(&world, vm), has_map);
-    }
-}
-
-#[test]
-fn recovered_kept_file_follows_the_map_on_the_volume() {
-    for has_map in [true, false] {
-        let mut world = world_with_image();
-        let vm = create(&mut world, linked());
-        run(&mut world, vm);
-        stop(&mut world, vm);
-        let known = world.vm(vm).clone();
-        let keep_disks = true;
-        world.done(Command::DeleteVm { vm, keep_disks });
-        world.recover();
-        let maps = known.map_files().into_iter().filter(|_| has_map);
-        let files = known.disks.iter().cloned().chain(maps);
-        let listing = VolumeListing {
-            files: (files.map(|it| (it.path, (it.size_bytes, it.since)))).collect(),
-            definitions: Default::default(),
-        };
-        world.done(world.state.compare_volume(world.volume(), &listing));
-        let kept = world.state.leftovers.values().next().unwrap();
-        assert_eq!(kept.backing.is_some(), has_map);
+        world.state.level = 4;
+        world.settings(|it| it.trash_retention_s = retention_s);
+        world.done(Command::RaiseLevel { to: 5 });
+        let vm = create(&mut world, source);
+        assert_eq!(is_backed(&world, vm), is_shared);
     }
 }
 
@@ -310,7 +325,11 @@ fn begin_attempt(world: &mut World, vm: VmId) -> (NodeId, Token) {
 }
 
 fn half_filled(world: &mut World) -> VmId {
-    let vm = create(world, filled());
+    stopped(world, filled())
+}
+
+fn stopped(world: &mut World, source: DiskSource) -> VmId {
+    let vm = create(world, source);
     run(world, vm);
     stop(world, vm);
     vm
@@ -496,17 +515,7 @@ fn lost_path_to_an_image_gets_every_remedy() {
 
     for source in [linked(), filled()] {
         let mut world = world();
-        world.done(Command::AddVolume {
-            name: name("library"),
-            url: "nfs://10.0.0.9/library".into(),
-            uuid: "library".into(),
-            fence: FenceClass::GidToken,
-            settle_ms: 0,
-            size_bytes: 1 << 30,
-            nodes: Default::default(),
-            tls_ca: None,
-        });
-        let library = VolumeId(world.state.applied.0);
+        let library = add_library(&mut world);
         import(&mut world, library);
         let vm = create(&mut world, source);
         run(&mut world, vm);

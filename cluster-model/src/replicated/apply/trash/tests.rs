@@ -7,7 +7,7 @@ use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{
     Desired, DiskSource, DiskSpec, FenceClass, Leftover, SnapshotChange, SnapshotKind,
 };
-use crate::storage::trash::{ageing, to_fence, to_reclaim};
+use crate::storage::trash::{ageing, in_the_way, to_fence, to_reclaim};
 use crate::testing::{World, disk, name, pc, spec};
 
 const RETENTION_S: u32 = 1_000;
@@ -381,4 +381,31 @@ fn a_writer_that_cannot_be_fenced_must_be_off() {
         says: String::new(),
     });
     world.done(restore(deletion, "db"));
+}
+
+#[test]
+fn retained_disk_still_restores_its_vm_from_level_5() {
+    for level in [4, 5] {
+        let mut world = with_trash(FenceClass::GidToken);
+        world.state.level = level;
+        let deletion = create_and_delete(&mut world, "db");
+        world.done(restore_file(&world, "db.raw"));
+        assert!(trash(&world).is_empty());
+        let restored = world.ask(restore(deletion, "db")).into_result();
+        assert_eq!(restored.is_ok(), level == 5);
+    }
+}
+
+#[test]
+fn only_a_new_disk_takes_the_name_of_a_trashed_file() {
+    let mut world = with_trash(FenceClass::GidToken);
+    create_and_delete(&mut world, "db");
+    let existing = DiskSpec {
+        source: DiskSource::Existing,
+        ..disk("db")
+    };
+    assert!(in_the_way(&world.state, &[existing, disk("other")]).is_empty());
+    assert_eq!(in_the_way(&world.state, &[disk("db")]).len(), 1);
+    world.done(restore_file(&world, "db.raw"));
+    assert!(in_the_way(&world.state, &[disk("db")]).is_empty());
 }

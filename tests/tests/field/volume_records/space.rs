@@ -1,0 +1,114 @@
+//! Copies onto a volume of 32 MiB, which reserves 1.6 MiB for its guests and as much for its trash.
+
+use std::fs;
+
+use anyhow::ensure;
+use host_util::testing::wait_until;
+use tests::scrape;
+
+use super::{MIB, PC, Site, contents};
+use crate::SmallTmpfs;
+use crate::operations::{json, text};
+
+const SHORTAGE: &str = "not enough space on volume small";
+
+async fn start() -> anyhow::Result<Option<(Site, SmallTmpfs)>> {
+    if !tests::all_or_skip("field") {
+        return Ok(None);
+    }
+    let Some(site) = Site::start().await? else {
+        return Ok(None);
+    };
+    fs::create_dir(site.path("small"))?;
+    let small = SmallTmpfs::mount(&site.path("small"), 32)?;
+    site.add_volume("small").await?;
+    site.import("base", 1, "vol-a").await?;
+    Ok(Some((site, small)))
+}
+
+/// Fills the volume until the node sees no more than this much free space.
+async fn leave_free(site: &Site, bytes: usize) -> anyhow::Result<()> {
+    let found = nix::sys::statvfs::statvfs(&site.path("small"))?;
+    let free_bytes = (found.blocks_available() * found.fragment_size()) as usize;
+    fs::write(
+        site.path(&format!("small/.filler-{bytes}")),
+        vec![1; free_bytes - bytes],
+    )?;
+    let is_seen = async || {
+        let figures = scrape::figures(&site.cluster, "n1").await?;
+        let free = figures.get(r#"clusterd_volume_free_bytes{volume="small"}"#);
+        // The cluster may have removed a temporary file meanwhile.
+        Ok(free
+            .is_some_and(|it| (*it as usize) < bytes + MIB / 4)
+            .then_some(()))
+    };
+    wait_until("a probe of the volume", is_seen).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_that_do_not_fit_are_refused() -> anyhow::Result<()> {
+    let Some((site, _small)) = start().await? else {
+        return Ok(());
+    };
+    let create = |vm: &str| format!("vm create {vm} {PC} --disk small:2MiB:base --no-start");
+    site.does(&create("db")).await?;
+    let backup = json(&site.cluster, "vm backup db --to-volume vol-a").await?;
+    let is_deleted = async || {
+        let events = site.cluster.events().await?;
+        Ok(events
+            .iter()
+            .any(|it| it.kind == "file.deleted")
+            .then_some(()))
+    };
+    wait_until("the deletion of the backup's snapshot", is_deleted).await?;
+    site.write("db", 2).await?;
+    site.link("web", "base").await?;
+
+    // The copy would fit, but leave too little to keep the replaced disk.
+    leave_free(&site, 4 * MIB).await?;
+    let restore = format!("vm restore {} --from-volume vol-a", text(&backup, "name"));
+    site.refuses(&format!("{restore} --in-place"), SHORTAGE)
+        .await?;
+    leave_free(&site, 3 * MIB).await?;
+    for line in [
+        create("new").as_str(),
+        site.import_line("other", 3, "small")?.as_str(),
+        "vm clone db copy",
+        "vm move-storage web --to-volume small",
+        "image move base --volume small",
+    ] {
+        site.refuses(line, SHORTAGE).await?;
+    }
+    site.does("cluster set skip_space_check=true").await?;
+    site.does("vm clone db copy --no-start").await?;
+    site.check("copy", 1, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fill_pauses_before_it_empties_the_trash() -> anyhow::Result<()> {
+    let Some((site, _small)) = start().await? else {
+        return Ok(());
+    };
+    let cluster = &site.cluster;
+    site.does(&format!("vm create old {PC} --disk small:1MiB --no-start"))
+        .await?;
+    site.does("vm delete old").await?;
+    cluster.arm("n1", "fill.before_step=hold")?;
+    site.does(&format!("vm create web {PC} --disk small:2MiB:base"))
+        .await?;
+    let free_bytes = 5 * MIB / 2;
+    leave_free(&site, free_bytes).await?;
+    cluster.arm("n1", "")?;
+    let is_paused = async || {
+        let operations = site.does("-o json operation list").await?;
+        Ok(operations.contains(SHORTAGE).then_some(()))
+    };
+    wait_until("the pause", is_paused).await?;
+
+    fs::remove_file(site.path(&format!("small/.filler-{free_bytes}")))?;
+    let is_filled =
+        async || Ok(Some(cluster.vm("web").await?).filter(|it| it.image_disks.is_none()));
+    let web = wait_until("the fill", is_filled).await?;
+    ensure!(fs::read(site.path("small").join(&web.disks[0].path))? == contents(1, 1));
+    site.does("volume trash restore --vm old").await.map(drop)
+}
