@@ -1,5 +1,6 @@
 // Restoring deleted VMs and files from the trash, and emptying it.
 
+import { buildEchoImage } from "./support/guest.ts";
 import { button, commandOf, expect, field, fill, openDialog, rowOf, stateOf, submit, test } from "./support/test.ts";
 
 test("a deleted VM returns under another name", async ({ admin: page, cluster }) => {
@@ -17,6 +18,19 @@ test("a deleted VM returns under another name", async ({ admin: page, cluster })
   await submit(page, "Restore VM");
   await expect(stateOf(page)).toHaveText("Stopped");
   expect((await cluster.vm("rescued")).spec.disks).toMatchObject(disks.map(({ path }) => ({ path })));
+});
+
+test("a deleted image returns", async ({ admin: page, cluster }) => {
+  await cluster.ctl("image", "import", await buildEchoImage(cluster.directory), "--name", "regretted");
+  await page.goto("/#/images");
+  await expect(await openDialog(page, "Actions for regretted", "Delete")).toContainText("images stay in the trash");
+  await submit(page, "Delete");
+  await page.goto("/#/storage/trash");
+  await expect(rowOf(page, "Trash", "regretted")).toContainText("Image deleted");
+  await button(rowOf(page, "Trash", "regretted"), "Restore image").click();
+  await submit(page, "Restore image");
+  await cluster.ctl("image", "verify", "regretted");
+  await cluster.ctl("image", "delete", "regretted", "--yes");
 });
 
 test("only the confirmed files leave the trash", async ({ admin: page, cluster }) => {

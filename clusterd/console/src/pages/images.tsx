@@ -2,13 +2,13 @@
 import { Disc3, Download, ShieldCheck, Trash2, Upload } from "lucide-preact";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
-import { bytes } from "../lib/format";
+import { bytes, label } from "../lib/format";
 import { Badge, ObjectLink, Time } from "../ui/badge";
 import { Button } from "../ui/button";
 import { openDialog } from "../ui/dialog";
 import { Card, Page } from "../ui/layout";
 import { Menu, MenuItem } from "../ui/menu";
-import { Empty, Loaded } from "../ui/states";
+import { Empty, Loaded, Notice } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { DownloadDialog } from "./images/create";
 import { DeleteDialog, KIND_NAMES, UploadDialog, VerifyDialog } from "./images/dialogs";
@@ -20,10 +20,11 @@ const COLUMNS: Column<Schema<"ImageView">>[] = [
   {
     title: "Name",
     value: ({ name }) => name,
-    cell: ({ name, sha256 }) => (
+    cell: ({ name, sha256, fault }) => (
       <span class="row">
         <strong>{name}</strong>
         {!sha256 && <Badge tone="info">Importing</Badge>}
+        {fault !== "" && <Badge tone="bad">{label(fault)}</Badge>}
       </span>
     ),
   },
@@ -65,10 +66,13 @@ const COLUMNS: Column<Schema<"ImageView">>[] = [
 
 export default function Images() {
   const query = useQuery("ImageList", {}, { on: ["image."] });
-  const taken = query.data?.images.map(({ name }) => name) ?? [];
+  const all = query.data?.images ?? [];
+  const faulty = all.filter(({ fault }) => fault !== "");
+  const taken = all.map(({ name }) => name);
+  const intact = all.filter(({ fault }) => fault === "").map(({ name }) => name);
   const actions = (
     <>
-      <Button icon={Download} operation="ImageDownload" onClick={() => openDialog(<DownloadDialog taken={taken} />)}>
+      <Button icon={Download} operation="ImageDownload" onClick={() => openDialog(<DownloadDialog taken={intact} />)}>
         Download from URL
       </Button>
       <Button
@@ -88,6 +92,11 @@ export default function Images() {
   );
   return (
     <Page title="Images" description="Disk images and ISO installers from which VMs are created." actions={actions}>
+      {faulty.map(({ name, fault }) => (
+        <Notice key={name} tone="warn">
+          The file of {name} is {fault}. Download the same contents under that name, or use `clusterctl image import`.
+        </Notice>
+      ))}
       {uploads.value.length > 0 && (
         <Card title="Uploads" description="Keep this browser tab open until they are complete.">
           {uploads.value.map((upload) => (

@@ -6,6 +6,7 @@ import { bytes } from "../../lib/format";
 import { FormDialog } from "../../ui/dialog";
 import { Field, FieldRow, SelectField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
+import { TrashRetention } from "../storage/trash-retention";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
 import { optionsOf } from "../vm/model";
 import { SignatureWarning } from "./signature";
@@ -78,7 +79,9 @@ export function DeleteDialog({ image: { name } }: { image: Schema<"ImageView"> }
       command={clusterctl("image delete", [name])}
       onSubmit={() => call("ImageDelete", { path: { image: name } })}
     >
-      <p>This permanently deletes the image. VMs that were created from it have their own disks, and keep them.</p>
+      <p>
+        VMs that were created from the image keep their disks. <TrashRetention files="images" />
+      </p>
     </FormDialog>
   );
 }

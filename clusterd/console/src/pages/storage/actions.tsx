@@ -1,13 +1,13 @@
 // The actions on a volume, and their dialogs.
-import { KeyRound, Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
+import { KeyRound, Server, Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
 import { call } from "../../api/client";
-import { useRemoteNames } from "../../api/names";
+import { useNodeNames, useRemoteNames } from "../../api/names";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { href, navigate } from "../../lib/router";
 import { confirm } from "../../ui/confirm";
 import { Dialog, FormDialog, openDialog } from "../../ui/dialog";
-import { CheckField, SelectField, useForm } from "../../ui/form";
+import { CheckField, ChoicesField, SelectField, useForm } from "../../ui/form";
 import { Menu, MenuItem } from "../../ui/menu";
 import { accountKind, CredentialsDialog } from "./credentials";
 
@@ -34,6 +34,9 @@ export function VolumeActions({ volume, small }: { volume: Volume; small?: boole
     <Menu small={small} label={`Actions for ${name}`} text={small ? undefined : "Actions"}>
       <MenuItem icon={ShieldCheck} operation="VolumeCheck" onClick={() => openDialog(<CheckDialog name={name} />)}>
         Test fencing
+      </MenuItem>
+      <MenuItem icon={Server} operation="VolumeSet" onClick={() => openDialog(<NodesDialog volume={volume} />)}>
+        Change nodes
       </MenuItem>
       {accountKind(url) && (
         <MenuItem
@@ -95,6 +98,28 @@ function CheckDialog({ name }: { name: string }) {
         label="Thorough"
         hint="Runs many takeovers under load. Takes about a minute."
         {...field("thorough")}
+      />
+    </FormDialog>
+  );
+}
+
+function NodesDialog({ volume: { name, nodes } }: { volume: Volume }) {
+  const nodeNames = useNodeNames();
+  const { values, field } = useForm({ nodes: [...nodes] });
+  const all_nodes = values.nodes.length === 0;
+  return (
+    <FormDialog
+      title={`Change the nodes of ${name}`}
+      action="Save"
+      operation="VolumeSet"
+      command={clusterctl("volume set", [name], { nodes: values.nodes.join(), "all-nodes": all_nodes })}
+      onSubmit={() => call("VolumeSet", { path: { volume: name }, body: { ...values, all_nodes } })}
+    >
+      <ChoicesField
+        label="Nodes that can access it"
+        hint="If none is selected, all nodes can."
+        options={nodeNames}
+        {...field("nodes")}
       />
     </FormDialog>
   );

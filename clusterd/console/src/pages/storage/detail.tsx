@@ -109,7 +109,7 @@ function leave(volume: string, path: string, keep: boolean) {
   confirm({
     title: `${keep ? "Retain" : "Delete"} ${path}`,
     text: keep ? (
-      "The file is kept. Add disk and Create VM can then attach it."
+      "The file is kept. Add disk and Create VM can then attach it. An image's file becomes an image again."
     ) : (
       <>
         <TrashRetention /> Other kinds of file cannot be restored.

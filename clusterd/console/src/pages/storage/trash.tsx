@@ -1,4 +1,4 @@
-// The deleted disks that can still be restored, and the dialogs that restore or purge them.
+// The deleted disks and images that can still be restored, and the dialogs that restore or purge them.
 import { File as FileIcon, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { call } from "../../api/client";
@@ -34,7 +34,7 @@ const COLUMNS: Column<File>[] = [
 ];
 
 export function Trash() {
-  const query = useQuery("TrashList", {}, { on: ["trash.", "vm."] });
+  const query = useQuery("TrashList", {}, { on: ["trash.", "vm.", "image."] });
   const files = query.data?.files ?? [];
   const empty = (
     <Button
@@ -48,7 +48,7 @@ export function Trash() {
     </Button>
   );
   return (
-    <Card flush title="Deleted disks" description={<TrashRetention />} actions={empty}>
+    <Card flush title="Deleted files" description={<TrashRetention />} actions={empty}>
       <Loaded query={query}>
         {() => (
           <Table
@@ -79,10 +79,17 @@ function Actions({ file }: { file: File }) {
           Bring back
         </Button>
       )}
+      {file.reason === "image-deleted" && (
+        <Button small operation="TrashRestore" onClick={() => restoreImage(file)}>
+          Restore image
+        </Button>
+      )}
       <Menu small label={`Actions for ${file.path}`}>
-        <MenuItem icon={FileIcon} operation="TrashRestore" onClick={() => retain(file)}>
-          Retain only this file
-        </MenuItem>
+        {file.reason !== "image-deleted" && (
+          <MenuItem icon={FileIcon} operation="TrashRestore" onClick={() => retain(file)}>
+            Retain only this file
+          </MenuItem>
+        )}
         <MenuItem danger icon={Trash2} operation="TrashEmpty" onClick={() => purge(file)}>
           Delete permanently
         </MenuItem>
@@ -115,17 +122,31 @@ function RestoreDialog({ file: { vm, deletion, deleted_at } }: { file: File }) {
   );
 }
 
-/** A VM can be restored only while all its disks are in the trash. */
+function restoreImage({ vm: name, volume, path }: File) {
+  confirm({
+    title: `Restore ${name}`,
+    text: "The file becomes an image again. If another image has its name, it gets a suffix.",
+    action: "Restore image",
+    operation: "TrashRestore",
+    command: clusterctl("volume trash restore", [volume, path]),
+    run: () => call("TrashRestore", { body: { volume, path } }),
+    done: `Restored the image ${name}`,
+  });
+}
+
+/** A VM can be restored only with all its disks. */
 const effectOnVm = ({ vm, reason }: File) =>
   reason === "vm-deleted" || reason === "disk-replaced"
     ? ` ${vm} can then no longer be restored with this set of disks.`
     : "";
 
 function retain(file: File) {
-  const { volume, path } = file;
+  const { volume, path, vm, reason } = file;
+  const undo = ` Until then, ${clusterctl("volume trash restore", [], { vm })} can still restore the VM.`;
+  const effect = reason === "vm-deleted" ? undo : effectOnVm(file);
   confirm({
     title: `Retain ${path}`,
-    text: `The file leaves the trash, so that Add disk and Create VM can attach it.${effectOnVm(file)}`,
+    text: `The file leaves the trash, so that Add disk and Create VM can attach it.${effect}`,
     action: "Retain file",
     operation: "TrashRestore",
     command: clusterctl("volume trash restore", [volume, path]),

@@ -8,7 +8,7 @@ import { href, navigate, route } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
-import { TrashRetention } from "../storage/trash-retention";
+import { TrashRetention, useTrashWarning } from "../storage/trash-retention";
 import { CloudInitFields, cloudInitFlags, cloudInitOf, NO_CLOUD_INIT } from "./cloud-init-fields";
 import { NameField, useVolumes, VolumeField } from "./fields";
 import { followOperation } from "./follow";
@@ -89,6 +89,7 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
   const [keep, setKeep] = useState(false);
   const disks = vm.spec?.disks ?? [];
   const size = bytes(disks.reduce((sum, disk) => sum + disk.size_bytes, 0));
+  const warning = useTrashWarning(keep ? [] : disks);
   const remove = async () => {
     await call("VmDelete", { path: { vm: vm.name }, query: { keep_disks: keep } });
     toast(`Deleted ${vm.name}.`);
@@ -100,6 +101,7 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
       title={`Delete ${vm.name}`}
       operation="VmDelete"
       action="Delete"
+      warning={warning}
       command={clusterctl("vm delete", [vm.name], { "keep-disks": keep })}
       onSubmit={remove}
     >
