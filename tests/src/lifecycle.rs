@@ -9,7 +9,8 @@
 //! the cluster chooses, so a failure that depends on these may need several replays.
 //!
 //! An *extended* run adds a second cluster, disasters and wrong clocks, and follows the advice of alerts and errors.
-//! With `--servers`, Samba and Ceph provide two more volumes.
+//! With `--servers`, Samba and Ceph provide two more volumes, and a mock array fences the LUN. With `--recovery`, the
+//! cluster loses its state or single files, and must rely on its volumes.
 
 mod actions;
 mod advice;
@@ -23,6 +24,7 @@ mod model;
 mod network;
 mod pool;
 mod reader;
+mod recovery;
 mod refusals;
 mod repair;
 mod servers;
@@ -43,7 +45,7 @@ use actions::Deck;
 use client::Client;
 use faults::{SMALL_VOLUME, SmallFileSystem};
 use servers::Servers;
-use world::{Setup, World};
+use world::{NODES, SPARE_VOLUME, Setup, VOLUMES, World};
 
 /// A failure shows the commands of this many steps, and the titles of the earlier ones.
 const DETAILED_STEPS: usize = 4;
@@ -63,9 +65,18 @@ pub struct Options {
     /// Add a second cluster, disasters, backup schedules, clock steps, discards and NICs.
     #[arg(long, conflicts_with = "backups")]
     extended: bool,
-    /// Add an SMB share and an RBD pool, with their faults. This needs root, Samba and Ceph.
+    /// Add an SMB share and an RBD pool, with their faults, and fence the LUN. This needs root, Samba and Ceph.
     #[arg(long)]
     servers: bool,
+    /// Add recoveries from the volumes, and lost auxiliary files.
+    #[arg(long, conflicts_with_all = ["backups", "extended"])]
+    recovery: bool,
+    /// Run the actions of --recovery on this volume, and start no server for another.
+    #[arg(long, requires = "recovery", value_parser = VOLUMES)]
+    volume: Option<String>,
+    /// Start only one node, which is enough for the actions of --recovery.
+    #[arg(long, requires_all = ["recovery", "only"])]
+    single_node: bool,
     /// Run only these actions.
     #[arg(
         long,
@@ -90,7 +101,7 @@ pub struct Options {
 
 /// Runs the test and returns its summary.
 pub fn run(options: &Options) -> anyhow::Result<String> {
-    let deck = Deck::new(options.extended, options.servers, &options.only)?;
+    let deck = Deck::new(options)?;
     let names: Vec<&str> = actions::names().chain([checks::SNAPSHOT_FILES]).collect();
     for name in &options.skip {
         ensure!(
@@ -112,11 +123,17 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
     let isolated = options.servers.then(servers::isolate);
     let small = SmallFileSystem::mount(&folder.path().join(SMALL_VOLUME));
     let bridge = options.extended.then(network::create_bridge);
+    let volume = VOLUMES
+        .into_iter()
+        .find(|it| Some(*it) == options.volume.as_deref());
     // The servers must start in the last network namespace that this thread enters.
     let servers = match isolated {
-        Some(Ok(())) => Servers::start(&Client::new(&programs, folder.path())),
+        Some(Ok(())) => Servers::start(&Client::new(&programs, folder.path()), volume),
         Some(Err(error)) => {
-            host_util::skip!("the SMB share and the RBD pool", "{error:#}");
+            host_util::skip!(
+                "the SMB share, the RBD pool and the fenced LUN",
+                "{error:#}"
+            );
             Servers::default()
         }
         None => Servers::default(),
@@ -125,10 +142,30 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
         programs,
         patience: Duration::from_secs(options.patience),
         is_extended: options.extended,
+        has_recoveries: options.extended || options.recovery,
+        nodes: if options.single_node {
+            1
+        } else {
+            NODES.len() as u8
+        },
+        volume,
         has_bridge: matches!(bridge, Some(Ok(()))),
         servers,
     };
     let mut world = World::start(setup, folder.path())?;
+    if let Some(volume) = volume {
+        ensure!(
+            world.own_volumes().contains(&volume),
+            "the volume {volume} needs --servers"
+        );
+    }
+    if options.recovery {
+        world.cluster.add_directory(SPARE_VOLUME, None)?;
+        if !world.features.file_records {
+            let actions = ["lose-record", "move-image", "change-settings"];
+            skip(&mut world, &actions, "this build has no file records");
+        }
+    }
     world.skipped.extend(options.skip.iter().cloned());
     if let Some(Err(error)) = bridge {
         skip(&mut world, &["change-nic"], &format!("{error:#}"));
@@ -273,11 +310,17 @@ fn report(
         (Some(backups), _) => write!(report, " --backups {backups}")?,
         (None, steps) => write!(report, " --steps {}", steps.unwrap_or(deck.round_steps()))?,
     }
-    if options.extended {
-        write!(report, " --extended")?;
+    let flags = [
+        ("extended", options.extended),
+        ("servers", options.servers),
+        ("recovery", options.recovery),
+        ("single-node", options.single_node),
+    ];
+    for (flag, _) in flags.iter().filter(|(_, is_set)| *is_set) {
+        write!(report, " --{flag}")?;
     }
-    if options.servers {
-        write!(report, " --servers")?;
+    if let Some(volume) = &options.volume {
+        write!(report, " --volume {volume}")?;
     }
     if !options.only.is_empty() {
         write!(report, " --only {}", options.only.join(","))?;

@@ -203,6 +203,11 @@ impl Array {
         self.target.with(|it| it.write_delay = delay);
     }
 
+    /// Returns the file that was created for a LUN's data.
+    pub fn contents(&self, lun: &str) -> PathBuf {
+        self.file(&format!("{lun}.data"))
+    }
+
     pub fn writes(&self, host: &str) -> Writes {
         self.target.with(|it| it.hosts[self.index_of(host)].writes)
     }
@@ -259,7 +264,7 @@ impl Array {
     }
 
     fn add_lun(&mut self, name: &str, size_bytes: u64) -> io::Result<()> {
-        let file = tempfile::tempfile_in(self.directory.path())?;
+        let file = File::create_new(self.contents(name))?;
         file.set_len(size_bytes)?;
         let lun = self.target.with(|state| {
             state.luns.push(Lun {

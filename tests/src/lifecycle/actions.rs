@@ -8,24 +8,29 @@ mod clocks;
 mod crashes;
 mod disasters;
 mod disks;
+mod keys;
 mod links;
+mod lost_files;
 mod moves;
 mod restores;
 mod servers;
 mod snapshots;
+mod templates;
 mod vms;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
+use self::lost_files::Auxiliary;
+use super::Options;
 use super::world::World;
 
 /// One kind of step.
 pub struct Action {
     pub name: &'static str,
-    /// The number of copies in the deck.
+    /// The number of copies in the deck. An action with none is a case of another, and runs only if it is selected.
     copies: usize,
     pub perform: fn(&mut World) -> anyhow::Result<()>,
 }
@@ -108,9 +113,32 @@ const WITH_SERVERS: &[Action] = &[
     action("kill-broker", 1, World::kill_broker),
 ];
 
+/// The additional actions of a run with recoveries from the volumes.
+const RECOVERY: &[Action] = &[
+    action("take-over", 1, World::take_over),
+    action("lose-file", 2, World::lose_any_file),
+    action("lose-map", 0, |it| it.lose_file(Auxiliary::BlockMap)),
+    action("lose-record", 0, |it| it.lose_file(Auxiliary::Record)),
+    action("lose-definition", 0, |it| {
+        it.lose_file(Auxiliary::Definition)
+    }),
+    action("lose-image", 0, |it| it.lose_file(Auxiliary::Image)),
+    action("lose-data-map", 1, World::lose_data_map),
+    action("lose-key-record", 1, World::lose_key_record),
+    action("newer-key", 1, World::restore_before_key),
+    action("newer-template", 1, World::restore_before_template),
+    action("newer-clone", 1, World::restore_before_clone),
+    action("reuse-name", 1, World::reuse_file_name),
+    action("remove-volume", 1, World::remove_volume),
+    action("move-image", 1, World::move_image),
+    action("change-settings", 1, World::change_copy_settings),
+];
+
 /// The names of all actions.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    let actions = BASIC.iter().chain(EXTENDED).chain(WITH_SERVERS);
+    let actions = [BASIC, EXTENDED, WITH_SERVERS, RECOVERY]
+        .into_iter()
+        .flatten();
     actions.map(|action| action.name)
 }
 
@@ -118,28 +146,38 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub struct Deck(Vec<&'static Action>);
 
 impl Deck {
-    /// A deck of the actions in `only`, or of all if that is empty.
-    pub fn new(is_extended: bool, has_servers: bool, only: &[String]) -> anyhow::Result<Deck> {
-        let extended = EXTENDED.iter().filter(|_| is_extended);
-        let with_servers = WITH_SERVERS.iter().filter(|_| has_servers);
-        let mut actions: Vec<&Action> = BASIC.iter().chain(extended).chain(with_servers).collect();
+    /// A deck of the actions that the options select.
+    pub fn new(options: &Options) -> anyhow::Result<Deck> {
+        let groups = [
+            (BASIC, !options.single_node, "three nodes"),
+            (EXTENDED, options.extended, "--extended"),
+            (WITH_SERVERS, options.servers, "--servers"),
+            (RECOVERY, options.recovery, "--recovery"),
+        ];
+        let (only, mut actions) = (&options.only, Vec::<&Action>::new());
+        for (group, is_enabled, requirement) in groups {
+            if is_enabled {
+                actions.extend(group);
+            } else if let Some(name) = only
+                .iter()
+                .find(|name| group.iter().any(|it| it.name == name.as_str()))
+            {
+                bail!("{name} needs {requirement}");
+            }
+        }
         let available: Vec<&str> = actions.iter().map(|action| action.name).collect();
         for name in only {
             let name = name.as_str();
             ensure!(
-                names().any(|known| known == name),
+                available.contains(&name),
                 "there is no action {name}; choose from {}",
                 available.join(", ")
             );
-            let option = if EXTENDED.iter().any(|action| action.name == name) {
-                "--extended"
-            } else {
-                "--servers"
-            };
-            ensure!(available.contains(&name), "{name} needs {option}");
         }
         actions.retain(|action| only.is_empty() || only.iter().any(|name| name == action.name));
-        let copies = |action: &'static Action| std::iter::repeat_n(action, action.copies);
+        let copies_min = usize::from(!only.is_empty());
+        let copies =
+            |action: &'static Action| std::iter::repeat_n(action, action.copies.max(copies_min));
         Ok(Deck(actions.into_iter().flat_map(copies).collect()))
     }
 
@@ -162,18 +200,31 @@ impl Deck {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+
+    fn deck_for(options: &str) -> anyhow::Result<Deck> {
+        let line = format!("lifecycle --programs . {options}");
+        Deck::new(&Options::try_parse_from(line.split(' '))?)
+    }
+
+    #[test]
+    fn one_case_of_an_action_runs_once_on_one_node() {
+        let deck = deck_for("--recovery --single-node --volume san --only lose-map").unwrap();
+        assert_eq!(deck.round_steps(), 1);
+        assert!(deck_for("--recovery --single-node --only migrate").is_err());
+    }
 
     #[test]
     fn a_deck_has_only_the_selected_actions() {
-        let only = ["stop".to_owned(), "unpair".to_owned()];
-        let deck = Deck::new(true, false, &only).unwrap();
+        let deck = deck_for("--extended --only stop,unpair").unwrap();
         let mut dealt: Vec<&str> = deck.sequence(1).take(4).map(|it| it.name).collect();
         dealt.sort_unstable();
         assert_eq!(dealt, ["stop", "stop", "unpair", "unpair"]);
-        assert!(Deck::new(false, true, &only).is_err());
-        assert!(Deck::new(true, false, &["kill-broker".to_owned()]).is_err());
-        assert!(Deck::new(true, false, &["nothing".to_owned()]).is_err());
+        assert!(deck_for("--servers --only stop,unpair").is_err());
+        assert!(deck_for("--extended --only kill-broker").is_err());
+        assert!(deck_for("--extended --only nothing").is_err());
     }
 
     #[test]
@@ -183,7 +234,7 @@ mod tests {
             "/../docs/design/verification.md"
         );
         let page = std::fs::read_to_string(path).unwrap();
-        for Action { name, .. } in EXTENDED {
+        for Action { name, .. } in EXTENDED.iter().chain(RECOVERY) {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }

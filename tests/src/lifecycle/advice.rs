@@ -178,7 +178,7 @@ impl World {
         let is_recovered = self.model.vms[vm].pending.contains(&Pending::Recovery);
         claim().or_else(|error| match error.downcast_ref() {
             Some(CommandError { message, .. })
-                if self.setup.is_extended && is_recovered && message.contains(UNKNOWN_TOKEN) =>
+                if self.setup.has_recoveries && is_recovered && message.contains(UNKNOWN_TOKEN) =>
             {
                 let client = &self.cluster.client;
                 Administrator::default().follow(client, message, vm, Choice::KeepVm)?;

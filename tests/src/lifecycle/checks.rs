@@ -12,7 +12,7 @@ use super::client::{items, text};
 use super::export::Export;
 use super::guest;
 use super::model::{Devices, Mismatch, Pending, Target, Vm};
-use super::stored_file::scan;
+use super::stored_file::{RECORDS, record_of, scan};
 use super::world::{CD_IMAGE, GUEST_IMAGE, LUN_VOLUME, World, file_names};
 
 /// The name under which `--skip` leaves out the count of snapshot files.
@@ -163,7 +163,7 @@ impl World {
         let (client, name, held) = (&self.cluster.client, text(view, "name"), text(view, "held"));
         if self.is_disturbed && held.contains("fence class none") {
             client.run(&format!("vm start {name}"))?;
-        } else if self.is_disturbed && self.setup.is_extended && held.contains(UNKNOWN_TOKEN) {
+        } else if self.is_disturbed && self.setup.has_recoveries && held.contains(UNKNOWN_TOKEN) {
             Administrator::default().follow(client, held, name, Choice::KeepVm)?;
         }
         Ok(())
@@ -327,6 +327,18 @@ impl World {
         Ok(files)
     }
 
+    fn check_no_record_leaks(&self) -> anyhow::Result<()> {
+        for (volume, store) in self.cluster.stores() {
+            let mut files = store.all_files()?;
+            let needed: BTreeSet<String> = files.iter().map(|it| record_of(it)).collect();
+            files.retain(|it| {
+                it.starts_with(RECORDS) && it.ends_with(".json") && !needed.contains(it)
+            });
+            ensure!(files.is_empty(), "leaked records on {volume}: {files:?}");
+        }
+        Ok(())
+    }
+
     /// Checks that the LUN is intact, and that every unused segment is free in the log or in one of the nodes' pools.
     fn check_lun_space(&self) -> anyhow::Result<()> {
         /// One and a half of the largest grants for each node.
@@ -365,6 +377,10 @@ impl World {
                 leaked.is_empty(),
                 "leaked after everything was deleted: {leaked:?}"
             );
+            // An old state may list kept files that are gone, and those keep their records.
+            if !self.setup.is_extended {
+                self.check_no_record_leaks()?;
+            }
             self.check_lun_space()
         })
     }

@@ -130,6 +130,20 @@ impl Client {
         self.spawn(line)?.finish()
     }
 
+    /// Runs a command that must succeed or name `cause`, and returns whether it was refused.
+    pub(super) fn is_refused(&self, line: &str, cause: &str) -> anyhow::Result<bool> {
+        let Err(error) = self.run(line) else {
+            return Ok(false);
+        };
+        let error = error.downcast::<CommandError>()?;
+        ensure!(
+            error.message.contains(cause),
+            "the refusal does not say `{cause}`: {error}"
+        );
+        self.note(error);
+        Ok(true)
+    }
+
     /// Runs a command that is repeated until it succeeds, and logs only that success.
     pub(super) fn attempt(&self, line: &str) -> anyhow::Result<()> {
         self.query(line)?;

@@ -18,9 +18,11 @@ use super::client::{Client, INTERRUPTED, items, text};
 use super::reader::Reader;
 use super::servers::{POOL_VOLUME, ServerVolumes};
 use super::stored_file::Store;
+use super::world::{LOCAL_VOLUME, LUN_VOLUME, NODES};
 
 /// The NFS volume that `dev up` creates.
 pub const NFS_VOLUME: &str = "vol-a";
+pub(super) const LUN_BYTES: u64 = 16 << 30;
 /// The files through which a test controls all nodes of a cluster.
 const CLOCK_FILE: &str = "clock";
 const FAILPOINTS_FILE: &str = "failpoints";
@@ -169,13 +171,35 @@ impl Cluster {
     /// Adds a sparse file as a `lun:` volume. Each file on it takes at least 32 MiB.
     pub fn add_lun(&mut self, name: &'static str) -> anyhow::Result<()> {
         let path = self.folder.join(format!("{name}.lun"));
-        fs::File::create(&path)?.set_len(16 << 30)?;
+        fs::File::create(&path)?.set_len(LUN_BYTES)?;
         let url = format!("lun:{}", path.display());
         self.client
             .spawn_args(&["volume", "add", name, &url])?
             .finish()?;
         self.volumes.insert(name, path);
         Ok(())
+    }
+
+    /// Adds one of [`Cluster::stores`] that the cluster does not have.
+    pub(super) fn add_volume(&self, name: &str) -> anyhow::Result<()> {
+        let add = format!("volume add {name} {}", self.location(name));
+        self.client.run(&add).map(drop)
+    }
+
+    /// A volume's URL, followed by the options that it needs.
+    fn location(&self, name: &str) -> String {
+        self.servers.location(name).unwrap_or_else(|| {
+            let path = self.volumes[name].display();
+            match name {
+                NFS_VOLUME => format!(
+                    "{} --tls-ca cluster/nfs/tls/ca.pem",
+                    self.local.volume_url()
+                ),
+                LUN_VOLUME => format!("lun:{path}"),
+                LOCAL_VOLUME => format!("dir:{path} --nodes {}", NODES[0]),
+                _ => format!("dir:{path}"),
+            }
+        })
     }
 
     /// Every volume, with the place where it keeps its files.
@@ -237,12 +261,7 @@ impl Cluster {
 
     /// Loses every node with its data, and rebuilds the cluster from the state backup in `file`.
     pub(super) fn rebuild_from(&mut self, file: &str) -> anyhow::Result<()> {
-        self.client.note("kill and erase all nodes");
-        for node in 0..self.local.nodes.len() {
-            self.kill_node(node);
-        }
-        (0..self.local.nodes.len()).try_for_each(|node| self.erase(node))?;
-        let socket = self.start_empty_node(0)?;
+        let socket = self.replace_all_nodes()?;
         let restore = ["cluster", "backup", "restore", file, "--hosts-are-off"];
         self.client
             .note(format!("clusterctl {}", restore.join(" ")));
@@ -253,6 +272,36 @@ impl Cluster {
             self.join(node)?;
         }
         self.supply_credentials()
+    }
+
+    /// Loses every node with its data, and creates a cluster that takes over the volumes.
+    pub(super) fn rebuild_from_volumes(&mut self) -> anyhow::Result<()> {
+        let (socket, location) = (self.replace_all_nodes()?, self.location(NFS_VOLUME));
+        let init = format!("-s {socket} cluster init local --loopback --takes-over {location}");
+        let created = self.client.run(&init)?;
+        for (variable, value) in &mut self.client.variables {
+            match *variable {
+                "CLUSTERCTL_TOKEN" => *value = text(&created, "access_token").into(),
+                "BATON_RECOVERY_KEY" => *value = text(&created, "recovery_key").into(),
+                _ => {}
+            }
+        }
+        self.client.eventually(|| self.client.query("status"))?;
+        self.client.run("cluster set balance_auto=false")?;
+        (1..self.local.nodes.len()).try_for_each(|node| self.join(node))?;
+        self.wait_until_healthy()?;
+        self.stores()
+            .into_keys()
+            .try_for_each(|name| self.add_volume(name))?;
+        self.wait_until_healthy()
+    }
+
+    /// Erases all nodes, starts the first one, and returns its socket.
+    fn replace_all_nodes(&mut self) -> anyhow::Result<String> {
+        self.client.note("kill and erase all nodes");
+        self.kill_all_nodes();
+        (0..self.local.nodes.len()).try_for_each(|node| self.erase(node))?;
+        self.start_empty_node(0)
     }
 
     /// Loses every node but `survivor`, which is off, and rebuilds the cluster from its log.
@@ -343,6 +392,10 @@ impl Cluster {
             node.name
         );
         Ok(())
+    }
+
+    pub(super) fn kill_all_nodes(&mut self) {
+        (0..self.local.nodes.len()).for_each(|node| self.kill_node(node));
     }
 
     /// Kills all processes of a node.

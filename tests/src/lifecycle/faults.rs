@@ -12,7 +12,6 @@ use rand::Rng;
 use serde_json::Value;
 
 use super::client::{CommandError, text};
-use super::model::Pending;
 use super::world::{LOCAL_VOLUME, NODES, Victim, World, file_names};
 
 /// The volume that can be filled.
@@ -297,6 +296,15 @@ impl World {
             filled.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull),
             "{SMALL_VOLUME} did not fill up"
         );
+        if self.features.file_records {
+            let client = &self.cluster.client;
+            client.run("cluster set skip_space_check=false")?;
+            let clone = format!("vm clone {vm} {vm}-copy --no-start");
+            ensure!(
+                client.is_refused(&clone, "not enough space")?,
+                "`{clone}` succeeded on a full volume"
+            );
+        }
         let backup = format!("--timeout 1 vm backup {vm} --to backups-filled");
         if let Err(error) = self.cluster.client.run(&backup) {
             // The backup needs space for its snapshot, so it may time out or be refused.
@@ -322,14 +330,8 @@ impl World {
     /// Backs up the cluster state, changes a VM, loses all nodes, and restores that state. No data may be lost.
     pub fn restore_cluster(&mut self) -> anyhow::Result<()> {
         let vm = self.any_vm()?;
-        for name in self.vm_names() {
-            self.apply_pending(&name)?;
-        }
+        let file = self.back_up_state()?;
         let was_running = self.vm(&vm).running;
-        let file = self.unique_name("state");
-        self.cluster
-            .client
-            .run(&format!("cluster backup create --to {file}"))?;
         if self.one_in(2) {
             self.delete_all_snapshots(&vm)?;
             self.wait_for_merges(&vm)?;
@@ -338,50 +340,11 @@ impl World {
             self.take_snapshot(&vm)?;
         }
         self.overwrite(&vm)?;
-
-        self.is_disturbed = true;
-        self.cluster.rebuild_from(&file)?;
-        // The restored nodes are new ones, so a volume that was limited to an old node must be added again.
-        self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
-        self.cluster.wait_until_healthy()?;
-        if self.setup.is_extended {
-            self.wait_for_comparisons()?;
-        }
         if was_running {
             self.vm(&vm).started();
         }
-        // As documented, snapshots do not survive, and recovery deletes no files.
-        for vm in self.model.vms.values_mut() {
-            vm.snapshots.clear();
-            if !vm.running {
-                vm.pending.insert(Pending::Recovery);
-            }
-        }
-        for name in self.vm_names() {
-            self.settle_guest(&name)?;
-        }
+        self.return_to(&file)?;
         self.compare(&vm)?;
-        if self.setup.is_extended {
-            return self.delete_unused_files();
-        }
-        let client = &self.cluster.client;
-        for volume in self.cluster.stores().into_keys() {
-            for file in client.list(&format!("volume files {volume}"))? {
-                if matches!(text(&file, "state"), "disk" | "image" | "deleting") {
-                    continue;
-                }
-                if text(&file, "path").ends_with(".fill") {
-                    // A block map may have gone with its disk.
-                    let path = text(&file, "path");
-                    let _ = client.run(&format!("volume delete-file {volume} {path}"));
-                } else {
-                    client.run(&format!(
-                        "volume delete-file {volume} {}",
-                        text(&file, "path")
-                    ))?;
-                }
-            }
-        }
-        Ok(())
+        self.delete_unused_files()
     }
 }

@@ -108,6 +108,36 @@ impl Pool {
         Ok(names)
     }
 
+    /// The paths of the private files in a directory and its subdirectories.
+    pub fn private_files(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+        let mut paths = Vec::new();
+        for (name, size_bytes) in self
+            .runtime
+            .block_on(self.session.list_private(directory))?
+        {
+            let path = format!("{directory}{name}");
+            match size_bytes {
+                0 => paths.extend(self.private_files(&format!("{path}/"))?),
+                _ => paths.push(path),
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Deletes an image or private file, if it exists. `rbd rm` would refuse an image that a killed broker had open.
+    pub fn remove(&self, name: &str) -> anyhow::Result<()> {
+        self.runtime.block_on(async {
+            if name.starts_with(PRIVATE_PREFIX) {
+                self.session.remove_private(name).await?;
+            } else if let Some(token) = self.session.token(name).await? {
+                let mut file = self.session.open(name, true).await?;
+                file.lock(token).await?;
+                file.remove().await?;
+            }
+            anyhow::Ok(())
+        })
+    }
+
     /// Returns `None` if the image or private file does not exist.
     pub fn size_bytes(&self, name: &str) -> anyhow::Result<Option<u64>> {
         let info = self.runtime.block_on(self.session.stat(name))?;

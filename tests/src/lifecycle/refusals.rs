@@ -103,6 +103,13 @@ const REFUSALS: &[Refusal] = &[
         message: "--accept-disks",
         remedy: Remedy::AcceptDisks,
     },
+    Refusal {
+        page: "how-to/snapshots.md",
+        commands: &["vm prepare"],
+        applies: |vm| vm.pending.contains(&Pending::Recovery),
+        message: "still lacks data from its image",
+        remedy: Remedy::StartOnce,
+    },
 ];
 
 /// The documented refusal that explains why `line` failed for `vm` with `message`.

@@ -12,7 +12,7 @@ use super::advice::{self, Administrator, Choice};
 use super::checks::devices;
 use super::client::{items, text};
 use super::model::{Mismatch, Pending};
-use super::stored_file::StoredFile;
+use super::stored_file::{DEFINITIONS, StoredFile};
 use super::world::{CD_IMAGE, GUEST_IMAGE, LOCAL_VOLUME, NODES, World, file_names};
 
 /// Alerts with these phrases end by themselves soon after a recovery.
@@ -50,10 +50,7 @@ impl World {
             if !self.vm(&name).pending.is_empty() {
                 self.write_to(&name)?;
             }
-            let view = self.cluster.client.query(&format!("vm show {name}"))?;
-            self.cluster
-                .client
-                .eventually(|| self.check_definitions(&view))?;
+            let view = self.wait_for_definitions(&name)?;
             inventory.insert(name, view);
         }
         Ok(inventory)
@@ -70,6 +67,22 @@ impl World {
         Ok(())
     }
 
+    /// Waits until a VM's volumes have its current definition, and returns the output of `vm show`.
+    pub fn wait_for_definitions(&mut self, name: &str) -> anyhow::Result<Value> {
+        self.wait_for_merges(name)?;
+        if self.features.file_records {
+            // A definition with these notes also has every earlier change, such as those of the snapshots' files.
+            let notes = self.unique_name("notes");
+            self.cluster
+                .client
+                .run(&format!("vm set {name} --notes {notes}"))?;
+        }
+        let client = &self.cluster.client;
+        let view = client.query(&format!("vm show {name}"))?;
+        client.eventually(|| self.check_definitions(&view))?;
+        Ok(view)
+    }
+
     fn check_definitions(&self, view: &Value) -> anyhow::Result<()> {
         let disks = |view: &Value| -> Vec<[Value; 2]> {
             let disks = items(&view["spec"], "disks").iter();
@@ -78,7 +91,7 @@ impl World {
                 .collect()
         };
         for disk in items(view, "disks") {
-            let name = format!(".baton-vms/{}.json", uuid(view));
+            let name = format!("{DEFINITIONS}{}.json", uuid(view));
             let path = StoredFile {
                 name,
                 ..self.disk_file(disk)?
@@ -88,6 +101,7 @@ impl World {
             ensure!(
                 stored["name"] == view["name"]
                     && stored["superseded"].is_null()
+                    && text(&stored["spec"], "notes") == text(&view["spec"], "notes")
                     && disks(&stored) == disks(view),
                 "{path} does not define {} with {:?}: {stored}",
                 view["name"],
@@ -132,9 +146,12 @@ impl World {
                 .client
                 .run(&format!("vm rename new-{name} {name}"))?;
         }
+        // Only a scan brings snapshots back.
         for (name, view) in inventory {
             self.check_files_of(view)?;
-            if !self.vm_exists(name)? {
+            if self.vm_exists(name)? {
+                self.vm(name).snapshots.clear();
+            } else {
                 self.bring_back(view, removed.iter().any(|it| is_related(it, view)))?;
             }
         }
@@ -142,10 +159,6 @@ impl World {
         self.vm_names()
             .iter()
             .try_for_each(|name| self.accept_record(name))?;
-        self.model
-            .vms
-            .values_mut()
-            .for_each(|vm| vm.snapshots.clear());
         self.settle()
     }
 
@@ -285,7 +298,7 @@ impl World {
     }
 
     /// Deletes the records of deleted images, and forgets the images that have none.
-    fn reconcile_images(&mut self) -> anyhow::Result<()> {
+    pub fn reconcile_images(&mut self) -> anyhow::Result<()> {
         let images = self.cluster.client.list("image list")?;
         let names: BTreeSet<&str> = images.iter().map(|image| text(image, "name")).collect();
         for name in &names {
@@ -349,7 +362,12 @@ impl World {
     /// On a shared volume, a cluster lists no file whose record it has lost.
     fn note_abandoned_files(&mut self) -> anyhow::Result<()> {
         let (volume, _) = self.common_volume();
-        let Some(folder) = self.cluster.volumes.get(volume) else {
+        let Some(folder) = self
+            .cluster
+            .volumes
+            .get(volume)
+            .filter(|_| self.setup.is_extended)
+        else {
             return Ok(());
         };
         let (mut names, foreign) = (file_names(folder), self.foreign_files(volume)?);

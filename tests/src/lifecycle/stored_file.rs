@@ -1,5 +1,6 @@
-//! Reads a volume's files past the cluster: in its directory, in the layout of a LUN, or in an RBD pool.
+//! Reads and removes a volume's files past the cluster: in its directory, in the layout of a LUN, or in an RBD pool.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
@@ -11,6 +12,15 @@ use anyhow::Context;
 use lun_layout::{Device, DirectFile, FileSummary, Lun, Reader, Scan};
 
 use super::pool::Pool;
+
+/// The private directories with the records of files, and with the definitions of VMs.
+pub const RECORDS: &str = ".baton-files/";
+pub const DEFINITIONS: &str = ".baton-vms/";
+
+/// The path of a file's record.
+pub fn record_of(file: &str) -> String {
+    format!("{RECORDS}{file}.json")
+}
 
 /// The place where a volume keeps its files.
 pub enum Store {
@@ -68,7 +78,36 @@ pub fn scan(path: &Path) -> anyhow::Result<(Lun, Scan)> {
     }
 }
 
+/// The paths of the files in a directory of `root` and its subdirectories.
+fn files_below(root: &Path, directory: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for name in super::world::file_names(&root.join(directory)) {
+        let path = format!("{directory}{name}");
+        if root.join(&path).is_dir() {
+            paths.extend(files_below(root, &format!("{path}/")));
+        } else {
+            paths.push(path);
+        }
+    }
+    paths
+}
+
 impl Store {
+    /// The paths of all files, including those in private directories.
+    pub fn all_files(&self) -> anyhow::Result<BTreeSet<String>> {
+        Ok(match self {
+            Store::Directory(folder) => files_below(folder, "").into_iter().collect(),
+            Store::Lun(path) => {
+                let files = scan(path)?.1.files.into_iter();
+                files.map(|it| it.attributes.name).collect()
+            }
+            Store::Pool(pool) => {
+                let images = pool.top_files()?.into_iter();
+                images.chain(pool.private_files("")?).collect()
+            }
+        })
+    }
+
     /// The names of the files at the top of the volume, hidden ones included.
     pub fn top_files(&self) -> anyhow::Result<Vec<String>> {
         match self {
@@ -120,6 +159,33 @@ impl StoredFile {
             }
             Store::Pool(pool) => pool.read_at(&self.name, buffer, offset),
         }
+    }
+
+    /// Deletes the file with its token, if it exists. On a LUN, all nodes must be off and must then be recovered,
+    /// because their log lists its files.
+    pub fn remove(&self) -> anyhow::Result<()> {
+        match &self.volume {
+            Store::Directory(folder) => {
+                let token = folder.join(format!(".baton-{}.json", self.name));
+                let paths = [folder.join(&self.name), token];
+                paths
+                    .iter()
+                    .filter(|it| it.exists())
+                    .try_for_each(fs::remove_file)?;
+            }
+            Store::Lun(path) => {
+                let device = File::options().read(true).write(true).open(path)?;
+                let device = Arc::new(DirectFile::new(device)?);
+                let lun = Lun::open(device.clone(), Lun::identify(&*device)?)?;
+                for file in lun.scan()?.files {
+                    if file.attributes.name == self.name {
+                        lun.delete(file.id, file.attributes.token)?;
+                    }
+                }
+            }
+            Store::Pool(pool) => pool.remove(&self.name)?,
+        }
+        Ok(())
     }
 
     pub fn read(&self) -> anyhow::Result<Vec<u8>> {

@@ -23,10 +23,12 @@ use super::{guest, network};
 pub const SHARED_VOLUME: &str = "shared";
 /// A directory that only the first node reaches.
 pub const LOCAL_VOLUME: &str = "local";
-/// A file that all nodes use as a shared LUN, if the build supports that.
+/// A shared LUN, if the build supports that: on the mock array, or else a file without a fence.
 pub const LUN_VOLUME: &str = "san";
+/// An empty directory, which can be removed at any time.
+pub const SPARE_VOLUME: &str = "spare";
 /// The volumes for ordinary disks.
-const VOLUMES: [&str; 6] = [
+pub const VOLUMES: [&str; 6] = [
     NFS_VOLUME,
     SHARED_VOLUME,
     LOCAL_VOLUME,
@@ -44,6 +46,11 @@ pub struct Setup {
     pub programs: PathBuf,
     pub patience: Duration,
     pub is_extended: bool,
+    /// Whether VMs are recreated from their files, whose names then no longer identify them.
+    pub has_recoveries: bool,
+    pub nodes: u8,
+    /// The volume for the actions of `--recovery`, instead of a random one.
+    pub volume: Option<&'static str>,
     /// Whether VMs can have NICs.
     pub has_bridge: bool,
     pub servers: Servers,
@@ -60,7 +67,9 @@ impl Setup {
         let mut cluster = start(&self.programs, folder, nodes)?;
         cluster.add_directory(SHARED_VOLUME, None)?;
         cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
-        if cluster.client.supports("volume add", "lun:")? {
+        if self.servers.has_array {
+            cluster.add_fenced_lun(&self.programs)?;
+        } else if cluster.client.supports("volume add", "lun:")? {
             cluster.add_lun(LUN_VOLUME)?;
         }
         self.servers.add_volumes(&mut cluster)?;
@@ -107,6 +116,8 @@ pub struct Features {
     pub trash: bool,
     /// Restores in place, and encrypted backups.
     pub restore_options: bool,
+    /// Volumes describe their images, incomplete disks and snapshots, and copies check the free space.
+    pub file_records: bool,
 }
 
 /// The target of a kill.
@@ -144,7 +155,7 @@ pub struct World {
 impl World {
     /// Starts the clusters, with their volumes and images and no VMs.
     pub fn start(setup: Setup, folder: &Path) -> anyhow::Result<World> {
-        let cluster = setup.start_cluster(folder, NODES.len() as u8)?;
+        let cluster = setup.start_cluster(folder, setup.nodes)?;
         let client = &cluster.client;
         let features = Features {
             operations: client.supports("operation", "cancel")?,
@@ -157,6 +168,7 @@ impl World {
             templates: client.supports("image", "download")?,
             trash: client.supports("volume", "trash")?,
             restore_options: client.supports("vm restore", "--in-place")?,
+            file_records: client.supports("image move", "--volume")?,
         };
         let mut world = World {
             setup,
@@ -211,7 +223,8 @@ impl World {
         if vm.is_some_and(|vm| refusals::awaits_accepted_disks(vm, line, &failed.message)) {
             self.cluster.client.note(failed);
             self.apply_remedy(name, Remedy::AcceptDisks)?;
-            self.cluster.client.run(&format!("vm prepare {name}"))?;
+            // A refusal means that the file exists, and is filled at the next start.
+            self.refusal_of(name, &format!("vm prepare {name}"))?;
             return Ok(None);
         }
         let Some(refusal) = vm.and_then(|vm| refusals::find(vm, line, &failed.message)) else {

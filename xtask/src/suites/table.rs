@@ -340,7 +340,7 @@ pub const SUITES: &[Suite] = &[
     Suite {
         tasks: &[
             "lifecycle --steps 200 --seed {seed}",
-            "lifecycle --steps 100 --seed {seed} --servers",
+            "lifecycle --steps 100 --seed {seed} --servers --recovery",
             "lifecycle --steps 100 --seed {seed} --extended",
         ],
         covers: &[PRODUCT],
@@ -374,6 +374,7 @@ pub const SUITES: &[Suite] = &[
     tasks("fuzzing", &["fuzz --seconds 60"], "libFuzzer, for one minute per target"),
     tasks("chaos", &["chaos --dev --minutes 30 --nodes 5 --server ganesha --seed {seed}"], "30 minutes of faults on five nodes with nfs-ganesha"),
     tasks("chaos-embedded", &["chaos --dev --minutes 30 --seed {seed}"], "30 minutes of faults on three nodes with the embedded NFS server"),
+    tasks("recovery", &["lifecycle --steps 1000 --seed {seed} --servers --recovery"], "1,000 random steps with lost state and lost files, on NFS, SMB, Ceph and a fenced LUN"),
     tasks("backups", &["lifecycle --release --backups 400"], "400 consecutive backups of a VM that keeps one snapshot"),
     tasks("soak", &["soak --migrations 200 --failovers 20"], "200 migrations and 20 failovers"),
     tasks("terraform", &["terraform", "web go-client"], "the Terraform provider, and a generated Go client; needs Java"),

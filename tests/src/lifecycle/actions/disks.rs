@@ -23,7 +23,7 @@ const SECTOR: usize = 512;
 const LARGE_BYTES: usize = 4 << 20;
 
 /// Random sectors. One random word per sector tells them apart, and is fast in a development build.
-fn random_data(random: &mut StdRng, length: usize) -> Vec<u8> {
+pub(super) fn random_data(random: &mut StdRng, length: usize) -> Vec<u8> {
     let sectors = (0..length / SECTOR).map(|_| random.next_u64().to_le_bytes().repeat(SECTOR / 8));
     sectors.collect::<Vec<_>>().concat()
 }

@@ -186,6 +186,8 @@ impl World {
         if let Some((name, mut vm)) = survivor {
             let scan = format!("cluster recover --scan {NFS_VOLUME} --from {PEER} --only {name}");
             self.cluster.client.run(&scan)?;
+            // The scan also registers the images that an earlier recovery has abandoned.
+            self.reconcile_images()?;
             vm.volumes.fill(NFS_VOLUME);
             self.model.vms.insert(name.clone(), vm);
             self.accept_record(&name)?;

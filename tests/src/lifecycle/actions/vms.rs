@@ -163,6 +163,15 @@ impl World {
         Ok(())
     }
 
+    /// Changes the settings for later copies, none of which may affect their data.
+    pub fn change_copy_settings(&mut self) -> anyhow::Result<()> {
+        for setting in ["full_copies", "skip_space_check"] {
+            let line = format!("cluster set {setting}={}", self.one_in(2));
+            self.cluster.client.run(&line)?;
+        }
+        Ok(())
+    }
+
     pub fn rename(&mut self) -> anyhow::Result<()> {
         let (old, new) = (self.any_vm()?, self.unused_name());
         self.cluster.client.run(&format!("vm rename {old} {new}"))?;
