@@ -286,6 +286,9 @@ pub(crate) const OPTIONAL_CDS: u32 = 5;
 /// Volumes store records of their images, incomplete files and snapshots. Images can be repaired, moved and restored.
 pub const FILE_RECORDS: u32 = 5;
 
+/// A stopped VM is unlinked in place, by its preparation.
+pub(crate) const STOPPED_UNLINK: u32 = 5;
+
 /// All VMs can be shut down until their hosts have been powered off and on.
 pub(crate) const CLUSTER_SHUTDOWN: u32 = 5;
 

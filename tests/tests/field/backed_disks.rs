@@ -188,8 +188,9 @@ async fn copies_of_a_linked_disk_are_complete() -> anyhow::Result<()> {
     cluster.does("-y vm snapshot revert web new").await?;
     // The revert happens at the next start, and an export starts no guest.
     cluster.does("vm export web --run true").await?;
-    let unlinked = cluster.ctl(&["vm", "unlink", "web"]).await?.ended(0)?;
-    ensure!(unlinked.err.contains("much faster"), "{unlinked:?}");
+    let file = site.file("web").await?;
+    cluster.does("vm unlink web").await?;
+    ensure!(site.file("web").await? == file, "the disk was copied");
     ensure!(fs::read(site.file("web").await?)? == site.expected);
     cluster.does("-y image delete base").await?;
     site.wait_until_backing_files_are_gone().await

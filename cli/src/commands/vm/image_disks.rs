@@ -28,13 +28,6 @@ pub(crate) async fn unlink(c: &Context, vm: String) -> Result<ExitCode, CliError
         vm,
     };
     let started = connection.fills.vm_unlink(request).await?.into_inner();
-    if started.kind == "move-storage" {
-        let (vm, id) = (&started.vm, &started.id);
-        eprintln!(
-            "note: {vm} is stopped, so its whole disks are copied, as in a storage move. Unlinking a running VM is much faster: \
-             cancel this copy (clusterctl operation cancel {id}), start {vm}, and unlink it again"
-        );
-    }
     operations::conclude(c, &mut connection, started).await
 }
 

@@ -1,8 +1,10 @@
 //! Starts the fills of running VMs, keeps each on its VM's node, and ends them.
 
-use super::{ControlPass, Next};
+use super::{ControlPass, Next, failed};
 use crate::operations::{Ending, OPEN_MAX, Operation, OperationCommand, Task};
+use crate::replicated::rules::preparation::PreparationStatus;
 use crate::replicated::state::{ClusterState, Desired, Key, Vm};
+use crate::text::worded;
 
 /// Fills that are open at a time. The rest of the table stays free for the operations that users start.
 const FILLS_MAX: usize = 64;
@@ -37,6 +39,13 @@ impl ControlPass<'_> {
         let Some(owner) = vm.ownership.owner else {
             if vm.desired == Desired::Running && vm.held.is_none() && waited_ms < RESTART_WAIT_MS {
                 return Next::Wait;
+            }
+            // No monitor has worked on this fill, so it follows the VM's preparation.
+            if operation.attempt == 0 && self.state.can_unlink_stopped(vm) {
+                return match self.state.preparation_status(vm) {
+                    Some(PreparationStatus::Blocked(why)) => failed("E-FAILED", worded(&why)),
+                    _ => Next::Turn,
+                };
             }
             let reason = "the VM has stopped; the fill continues without an operation";
             return Next::End(Ending::Cancelled(reason.into()));

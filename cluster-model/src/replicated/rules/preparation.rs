@@ -1,10 +1,10 @@
 //! Decides whether a stopped VM's disk files can be created, grown or filled now, and by which node.
 
-use crate::feature_levels::PREPARED_DISKS;
+use crate::feature_levels::{PREPARED_DISKS, STOPPED_UNLINK};
 use crate::ids::{Name, NodeId};
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::{
-    ClusterState, Disk, Liveness, MaintenanceState, Node, NodeRole, Vm,
+    ClusterState, Desired, Disk, Liveness, MaintenanceState, Node, NodeRole, Vm,
 };
 use crate::text::text;
 
@@ -84,18 +84,38 @@ impl ClusterState {
 
     /// Explains why the fill of a stopped VM must wait. It can take minutes, so all other work comes first.
     fn fill_obstacle(&self, vm: &Vm) -> Option<String> {
+        let is_obstacle = |task: &Task| {
+            let awaits_fill = self.level >= STOPPED_UNLINK && matches!(task, Task::Fill { .. });
+            task.vm() == Some(vm.id) && !awaits_fill
+        };
         let name = &vm.name;
         let is_moving =
             self.locked_by_remote(vm.id).is_some() || self.open_migration(vm.id).is_some();
         if is_moving && !self.is_export_queued(vm.id) {
             Some(text!(PreparationAwaitsMove, name))
-        } else if self.open_operations().any(|it| it.task.vm() == Some(vm.id)) {
+        } else if self.open_operations().any(|it| is_obstacle(&it.task)) {
             Some(text!(FillAwaitsOperation, name))
         } else if vm.snapshots.iter().any(|it| it.deleted) {
             Some(text!(PreparationAwaitsSnapshots, name))
         } else {
             None
         }
+    }
+
+    /// Whether the VM is stopped, and a preparation could fill all its backed disks.
+    pub fn can_unlink_stopped(&self, vm: &Vm) -> bool {
+        let can_fill = |disk: &Disk| {
+            let volume = self.volumes.get(&disk.volume);
+            disk.made && volume.is_some_and(|it| it.allows_stopped_fill())
+        };
+        self.level >= STOPPED_UNLINK
+            && vm.desired == Desired::Stopped
+            && vm.ownership.owner.is_none()
+            && vm
+                .disks
+                .iter()
+                .filter(|it| it.backing.is_some())
+                .all(can_fill)
     }
 
     /// Whether the attempt that began with this record may take another step of its fill. Any change ends the attempt,

@@ -28,7 +28,7 @@ grpc_service! {
 }
 
 impl FillsService {
-    /// A stopped VM has no monitor that could fill its disks, so they are copied as for a move to their own volume.
+    /// If a stopped VM's disks cannot be filled in place, they are copied as for a move to their own volume.
     async fn vm_unlink(
         &self,
         principal: &Principal,
@@ -39,7 +39,9 @@ impl FillsService {
         let vm = vm_named(principal, &state, &request.vm)?;
         let backed = vm.disks.iter().find(|it| it.made && it.backing.is_some());
         let volume = backed.map(|disk| disk.volume).filter(|volume| {
-            vm.ownership.owner.is_none() && vm.disks.iter().all(|disk| disk.volume == *volume)
+            vm.ownership.owner.is_none()
+                && !state.can_unlink_stopped(vm)
+                && vm.disks.iter().all(|disk| disk.volume == *volume)
         });
         let task = match volume {
             Some(to) => {

@@ -242,7 +242,7 @@ impl Source {
     /// Completes some blocks from `first` on, and returns the block after them. The caller must not drop this future.
     pub(super) async fn fill_from(&self, first: u64) -> Result<u64, DiskError> {
         let end = self.blocks().min(first + PAGE_BLOCKS);
-        let missing = self.map.missing(first..end).await?;
+        let mut missing = self.map.missing(first..end).await?;
         let Some(run) = missing.first().cloned() else {
             return Ok(end);
         };
@@ -254,6 +254,16 @@ impl Source {
         if empty > 0 {
             self.map.mark(run.start..run.start + empty);
             return Ok(run.start + empty);
+        }
+        // The copies stop at the image's next hole.
+        let data = extents
+            .iter()
+            .take_while(|it| !it.zeroes || it.length < BLOCK_BYTES);
+        let data_blocks = data.map(|it| it.length).sum::<u64>().div_ceil(BLOCK_BYTES);
+        let data_end = run.start + data_blocks.max(1);
+        if data_end < run.end {
+            missing.truncate(1);
+            missing[0].end = data_end;
         }
         let (mut copies, mut next) = (Vec::new(), run.start);
         for run in missing {

@@ -324,6 +324,32 @@ fn begin_attempt(world: &mut World, vm: VmId) -> (NodeId, Token) {
     (node, world.token(vm))
 }
 
+#[test]
+fn stopped_vm_is_unlinked_by_its_preparation() {
+    let mut world = world_with_image();
+    let vm = create(&mut world, linked());
+    run(&mut world, vm);
+    stop(&mut world, vm);
+    let unlink = operation(OperationCommand::Start {
+        task: Box::new(Task::Fill { vm }),
+        client_key: None,
+        resume: false,
+    });
+    let level = std::mem::replace(&mut world.state.level, 4);
+    world.refused(unlink.clone());
+    world.state.level = level;
+    world.done(unlink);
+    settle(&mut world);
+    let id = world.state.fill_of(vm).expect("an open fill").id;
+    let attempt = begin_attempt(&mut world, vm);
+    assert!(world.state.may_continue_fill(world.vm(vm)));
+    world.done(report_prepared(&world, vm, attempt));
+    finish_attempt(&mut world, vm, attempt);
+    settle(&mut world);
+    let ending = &world.state.operations.records[&id].ending;
+    assert!(matches!(ending, Some(Ending::Succeeded(_))), "{ending:?}");
+}
+
 fn half_filled(world: &mut World) -> VmId {
     stopped(world, filled())
 }

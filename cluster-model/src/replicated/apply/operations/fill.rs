@@ -1,4 +1,4 @@
-//! Applies the commands of a *fill*, the operation that copies the rest of an image into a running VM's disks.
+//! Applies the commands of a *fill*, the operation that copies the rest of an image into a VM's disks.
 
 use std::sync::Arc;
 
@@ -22,13 +22,15 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Requests that the linked disks of a running VM be filled.
+    /// Requests that the linked disks of a VM be filled.
     pub(super) fn unlink_disks(&mut self, vm: VmId) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
         if known.disks.iter().all(|disk| disk.backing.is_none()) {
             return refuse(text!(NoBackedDisk, vm = known.name));
         }
-        if known.ownership.owner.is_none() {
+        if self.can_unlink_stopped(known) {
+            self.vm_mut(vm)?.request_preparation();
+        } else if known.ownership.owner.is_none() {
             return refuse(text!(FillNeedsRunningVm, vm = known.name));
         }
         self.set_linked(vm, false);

@@ -100,7 +100,7 @@ pub enum Task {
         /// The backup's name.
         backup: String,
     },
-    /// Copies the rest of their images into the disks of a running VM. A user who starts it also unlinks them.
+    /// Copies the rest of their images into the disks of a VM. A user who starts it also unlinks them.
     Fill { vm: VmId },
     /// Creates a VM from disks that the client uploads.
     ImportVm {
