@@ -16,7 +16,7 @@ use storage_disk::disk::Disk;
 use storage_disk::snapshot::{
     BLOCK_BYTES, CowDisk, Merge, SnapshotLayer, SnapshotView, SnapshotWriter,
 };
-use storage_disk::store::Store;
+use storage_disk::store::{DataMap, Store};
 use tonic::{Code, Status};
 
 use crate::images;
@@ -136,7 +136,8 @@ pub(crate) async fn read(
     dialer: &Dialer,
     request: wire::ReadDiskRequest,
 ) -> Result<wire::ReadDiskReply, Status> {
-    let opener = Opener::new(store, dialer, volume(request.volume)?, request.uid);
+    let volume = volume(request.volume)?;
+    let opener = Opener::new(store, dialer, volume.clone(), request.uid);
     let budget = u64::from(request.bytes_max.clamp(PIECE_BYTES, 64 * PIECE_BYTES));
     with_timeout(async {
         let file = (request.path.as_str(), request.backed.clone());
@@ -146,6 +147,21 @@ pub(crate) async fn read(
             return Err(Status::invalid_argument("the range exceeds the disk size"));
         }
         let through = self::through(&opener, &request.through).await?;
+        let layout = if !through.is_empty() || request.backed.is_some() {
+            Layout::Disk(DataMap::default())
+        } else if request.snapshot_disk_bytes > 0 {
+            let (file, covered) = (disk.clone(), request.snapshot_disk_bytes);
+            if covered > disk_bytes || SnapshotKind::Contents.file_bytes(covered) > disk_bytes {
+                return Err(Status::invalid_argument("the snapshot exceeds its file"));
+            }
+            Layout::Snapshot(SnapshotLayer {
+                file,
+                disk_bytes: covered,
+            })
+        } else {
+            let image = path(&request.path)?;
+            Layout::Disk(store.data_map(&volume, &image).await.unwrap_or_default())
+        };
         let view = SnapshotView::new(through, disk.clone(), disk_bytes);
         let since = match &request.since {
             Some(file) => Some(SnapshotView::new(
@@ -159,7 +175,7 @@ pub(crate) async fn read(
         let found = async {
             match &since {
                 Some(since) => changed_pieces(since, request.offset, disk_bytes, budget).await,
-                None => data_pieces(&view, request.offset, disk_bytes, budget).await,
+                None => data_pieces(&view, &layout, request.offset, disk_bytes, budget).await,
             }
         };
         let (pieces, offset) = tokio::select! {
@@ -211,17 +227,40 @@ async fn changed_pieces(
     Ok((pieces, offset))
 }
 
+/// What is known about a file's data, beyond the holes that the file reports.
+enum Layout {
+    /// Only an image has a map that lists holes.
+    Disk(DataMap),
+    Snapshot(SnapshotLayer),
+}
+
 /// Finds the next ranges that may hold data.
 async fn data_pieces(
     view: &SnapshotView,
+    layout: &Layout,
     mut offset: u64,
     disk_bytes: u64,
     budget: u64,
 ) -> Result<Pieces, Status> {
     let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
     while offset < disk_bytes && began.elapsed() < WORK_BUDGET {
-        let found = view.search(offset / BLOCK_BYTES, true).await;
-        let (blocks, end) = found.map_err(failed)?;
+        let (blocks, end) = match layout {
+            Layout::Snapshot(file) => file
+                .search_file(offset / BLOCK_BYTES)
+                .await
+                .map_err(failed)?,
+            Layout::Disk(map) => {
+                let data = map.data_from(offset);
+                if data.start >= disk_bytes {
+                    return Ok((pieces, disk_bytes));
+                }
+                let found = view.search(data.start / BLOCK_BYTES, true).await;
+                let (mut blocks, end) = found.map_err(failed)?;
+                let end = end.min(data.end.div_ceil(BLOCK_BYTES));
+                blocks.retain(|block| *block < end);
+                (blocks, end)
+            }
+        };
         let runs = blocks.chunk_by(|one, next| one + 1 == *next);
         for piece in runs.flat_map(|run| run.chunks(PIECE_BYTES as usize / BLOCK_BYTES as usize)) {
             let at = piece[0] * BLOCK_BYTES;

@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_model::{ClusterState, Token, Volume, VolumeKind};
+use cluster_model::{ClusterState, Snapshot, SnapshotKind, Token, Volume, VolumeKind};
 use proto::broker as wire;
 use proto::broker::broker_client::BrokerClient;
 use proto::broker::files_client::FilesClient;
@@ -279,7 +279,25 @@ impl VolumeFiles {
         uid: u32,
         offset: u64,
     ) -> io::Result<wire::ReadDiskReply> {
+        self.read_vm_file((path, size_bytes), &[], uid, offset)
+            .await
+    }
+
+    /// Like [`VolumeFiles::read_disk`], and skips the unused parts of a file that belongs to one of these snapshots.
+    pub(crate) async fn read_vm_file(
+        &self,
+        (path, size_bytes): (&str, u64),
+        snapshots: &[Snapshot],
+        uid: u32,
+        offset: u64,
+    ) -> io::Result<wire::ReadDiskReply> {
+        let contents = snapshots
+            .iter()
+            .filter(|it| it.keeps == SnapshotKind::Contents);
+        let mut files = contents.flat_map(|it| it.files.iter().zip(&it.disk_bytes));
+        let listed = files.find(|(file, _)| file.path == path && file.size_bytes == size_bytes);
         let request = wire::ReadDiskRequest {
+            snapshot_disk_bytes: listed.map_or(0, |(_, disk_bytes)| *disk_bytes),
             volume: Some(self.volume.clone()),
             path: path.to_owned(),
             uid,

@@ -264,7 +264,8 @@ async fn read_file(
             let broker = &member.host.broker;
             (broker.read_backed_disk(&state, (vm, file), uid, offset)).await?
         } else {
-            (files.read_disk((&file.path, file.size_bytes), uid, offset)).await?
+            let snapshots = state.vms.get(&vm).map_or(&[][..], |vm| &vm.snapshots);
+            (files.read_vm_file((&file.path, file.size_bytes), snapshots, uid, offset)).await?
         };
         next = reply.next;
         snapshot_reader::send_reply(reply, extents).await?;

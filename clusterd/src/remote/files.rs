@@ -94,7 +94,9 @@ pub(crate) async fn read(
         files_of(host, &state, file).map_err(failed)?,
         uid_of(&state, migration.from),
     );
-    let reply = volume.read_disk((&file.path, file.size_bytes), uid, offset);
+    let vm = state.vms.get(&migration.vm);
+    let snapshots = vm.map_or(&[][..], |vm| &vm.snapshots);
+    let reply = volume.read_vm_file((&file.path, file.size_bytes), snapshots, uid, offset);
     let reply = reply.await.map_err(failed)?;
     let pieces = reply
         .pieces

@@ -97,6 +97,27 @@ impl SnapshotLayer {
             .any(|(_, it)| matches!(it, Entry::Preserved(_))))
     }
 
+    /// Like [`SnapshotView::search`], for a copy of this file itself. Its blocks are numbered from the start of the table.
+    pub async fn search_file(&self, from: u64) -> Result<(Vec<u64>, u64), ViewError> {
+        let table_bytes = self.block_offset(0);
+        let table_blocks = table_bytes / BLOCK_BYTES;
+        let Some(mut first) = from.checked_sub(table_blocks) else {
+            let table = SnapshotView::new(Vec::new(), self.file.clone(), table_bytes);
+            return table.search(from, true).await;
+        };
+        let mut count = PAGE_ENTRIES;
+        loop {
+            let present = self.present(first..first + count).await?.into_iter();
+            let stored = present.filter(|(_, it)| matches!(it, Entry::Preserved(_)));
+            let found: Vec<u64> = stored.map(|(block, _)| table_blocks + block).collect();
+            first += count;
+            if !found.is_empty() || count == SEARCH_ENTRIES_MAX {
+                return Ok((found, table_blocks + first));
+            }
+            count *= 16;
+        }
+    }
+
     /// The offset of a block in the file.
     pub(super) fn block_offset(&self, block: u64) -> u64 {
         SnapshotKind::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
@@ -177,8 +198,8 @@ impl SnapshotView {
                 }
                 if at < first * BLOCK_BYTES + length {
                     // The extents ended early, perhaps within a block.
-                    found.push(at / BLOCK_BYTES);
-                    end = at / BLOCK_BYTES + 1;
+                    end = at.div_ceil(BLOCK_BYTES).max(first + 1);
+                    found.extend(at / BLOCK_BYTES..end);
                 }
             }
             found.extend(self.written(first..end).await?);

@@ -86,6 +86,14 @@ impl DataMap {
         reads.try_buffered(READS_IN_FLIGHT).boxed()
     }
 
+    /// Returns the first range at or after `offset` that may hold data. The last one never ends.
+    pub fn data_from(&self, offset: u64) -> Range<u64> {
+        let next = self.ranges.partition_point(|range| range.1 <= offset);
+        let unknown = (block_start(self.known_bytes), u64::MAX);
+        let (start, end) = self.ranges.get(next).copied().unwrap_or(unknown);
+        start.min(unknown.0).max(offset)..end
+    }
+
     pub(super) fn ranges_before(&self, end: u64) -> Vec<Range<u64>> {
         let last_end = self.ranges.last().map_or(0, |last| last.1);
         let unknown = (last_end.max(block_start(self.known_bytes)), end);
