@@ -1,7 +1,7 @@
 //! Storage migration: copies a VM's disks while the guest keeps writing to them.
 //!
 //! ```text
-//!  copying    every block is sent once; blocks written meanwhile are marked dirty and sent again
+//!  copying    all data is sent once; blocks written meanwhile are marked dirty and sent again
 //!  mirrored   few blocks are dirty, so the memory copy can start. New writes are sent at once, and a guest that
 //!             writes faster than they can be sent is throttled
 //!  whole      the guest is paused, no block is dirty, and everything is on the destination's stable storage
@@ -36,8 +36,8 @@ pub use send::copy_disks;
 pub trait DiskSource: Send + Sync + 'static {
     fn size_bytes(&self) -> u64;
 
-    /// Removes the next dirty range, of at most `max_bytes`, and returns its offset and length. Initially the whole
-    /// disk is dirty. A later write marks the range again.
+    /// Removes the next dirty range, of at most `max_bytes`, and returns its offset and length. Initially all
+    /// data is dirty. A later write marks the range again.
     fn take(&self, max_bytes: u64) -> Option<(u64, u64)>;
 
     /// Marks a range as dirty again.

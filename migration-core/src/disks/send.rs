@@ -59,10 +59,15 @@ pub async fn copy_disks(
     finish: Finish,
 ) -> Result<(), SendError> {
     let total_bytes = sum(&disks, |disk| disk.size_bytes());
+    // Holes count as copied.
+    let copied_bytes = sum(&disks, |disk| {
+        disk.size_bytes().saturating_sub(disk.left_bytes())
+    });
     update_status(&status, |status| {
         *status = CopyStatus {
             total_bytes,
-            left_bytes: total_bytes,
+            left_bytes: total_bytes - copied_bytes,
+            copied_bytes,
             ..CopyStatus::default()
         };
     });
@@ -72,7 +77,7 @@ pub async fn copy_disks(
         reading: VecDeque::new(),
         unconfirmed: VecDeque::new(),
         confirmed: 0,
-        copied_bytes: 0,
+        copied_bytes,
         rate: Rate::new(),
         limiter: RateLimiter::new(options.cap.clone(), monotonic_ns()),
         disks,
@@ -305,7 +310,9 @@ impl DiskSender {
     /// Reports `Mirrored` once the backlog is small, which lets the memory copy start.
     fn update_stage(&mut self) {
         let status = *self.status.borrow();
-        let all_gone = self.copied_bytes >= status.total_bytes;
+        // A short last block is dirty with its full size, so the count can stay below the total.
+        let is_idle = self.reading.is_empty() && self.left_bytes() == 0;
+        let all_gone = is_idle || self.copied_bytes >= status.total_bytes;
         let target_backlog = throttle::target_backlog(self.rate.bytes_s);
         if status.stage == CopyStage::Copying && all_gone && self.left_bytes() <= target_backlog {
             self.publish();

@@ -56,19 +56,17 @@ pub struct DirtyBitmap {
 
 impl DirtyBitmap {
     fn all_dirty(size_bytes: u64) -> DirtyBitmap {
-        let pieces = size_bytes.div_ceil(PIECE_BYTES);
-        let words = (0..pieces.div_ceil(64)).map(|word| {
-            let left = pieces - word * 64;
-            AtomicU64::new(if left >= 64 {
-                u64::MAX
-            } else {
-                (1 << left) - 1
-            })
-        });
+        let bitmap = DirtyBitmap::clean(size_bytes);
+        bitmap.note(0, size_bytes);
+        bitmap
+    }
+
+    fn clean(size_bytes: u64) -> DirtyBitmap {
+        let words = (0..size_bytes.div_ceil(64 * PIECE_BYTES)).map(|_| AtomicU64::new(0));
         DirtyBitmap {
             size_bytes,
             pieces: words.collect(),
-            dirty_blocks: AtomicI64::new(pieces as i64),
+            dirty_blocks: AtomicI64::new(0),
             next: AtomicU64::new(0),
             more: Notify::new(),
             less: Notify::new(),
@@ -85,11 +83,14 @@ impl DirtyBitmap {
             return;
         }
         let mut new = 0;
-        for piece in offset / PIECE_BYTES..end.div_ceil(PIECE_BYTES) {
-            let bit = 1 << (piece % 64);
+        let (mut piece, last) = (offset / PIECE_BYTES, end.div_ceil(PIECE_BYTES));
+        while piece < last {
+            let count = (last - piece).min(64 - piece % 64);
+            let bits = (u64::MAX >> (64 - count)) << (piece % 64);
             if let Some(word) = self.pieces.get((piece / 64) as usize) {
-                new += i64::from(word.fetch_or(bit, Ordering::SeqCst) & bit == 0);
+                new += i64::from((bits & !word.fetch_or(bits, Ordering::SeqCst)).count_ones());
             }
+            piece += count;
         }
         self.dirty_blocks.fetch_add(new, Ordering::SeqCst);
         self.more.notify_one();
@@ -98,6 +99,10 @@ impl DirtyBitmap {
     /// Unmarks the next run of dirty blocks, up to `max_bytes`, and returns its offset and length. The caller must read
     /// the run afterwards, and [mark](Self::note) it again if the transfer fails.
     pub fn take(&self, max_bytes: u64) -> Option<(u64, u64)> {
+        // A search would visit the whole bitmap.
+        if self.bytes() == 0 {
+            return None;
+        }
         let max = (max_bytes / PIECE_BYTES).max(1);
         let first = self.find(self.next.load(Ordering::Relaxed))?;
         let mut piece = first;
@@ -281,7 +286,16 @@ impl WatchedDisk {
 
     /// Starts tracking in a new bitmap, with every block dirty. Any earlier bitmap gets no further updates.
     pub fn start_tracking(&self) -> Arc<DirtyBitmap> {
-        let written = Arc::new(DirtyBitmap::all_dirty(self.disk.size_bytes()));
+        self.track_in(DirtyBitmap::all_dirty(self.disk.size_bytes()))
+    }
+
+    /// Like [`WatchedDisk::start_tracking`], with no block dirty. The caller then marks those that hold data.
+    pub fn start_tracking_changes(&self) -> Arc<DirtyBitmap> {
+        self.track_in(DirtyBitmap::clean(self.disk.size_bytes()))
+    }
+
+    fn track_in(&self, written: DirtyBitmap) -> Arc<DirtyBitmap> {
+        let written = Arc::new(written);
         *self.lock() = Some(written.clone());
         self.is_watched.store(true, Ordering::SeqCst);
         written

@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::{SnapshotId, Token};
+use futures::future::join_all;
 use host_util::lock::MutexExt;
 use migration_core::{
     Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendError,
@@ -26,6 +27,8 @@ use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 
 /// The timeout for copying the last writes while the guest is paused.
 const LAST_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time for finding the disks' data. The destination waits 30 seconds for the first connection.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A snapshot's file that follows its disk.
 #[derive(Clone, Debug)]
@@ -49,7 +52,7 @@ pub(super) struct OutgoingDisk {
 impl OutgoingDisk {
     pub(super) fn disk(disk: Arc<WatchedDisk>) -> OutgoingDisk {
         OutgoingDisk {
-            written: disk.start_tracking(),
+            written: disk.start_tracking_changes(),
             disk,
             snapshot: None,
         }
@@ -72,6 +75,37 @@ impl OutgoingDisk {
         let disk_bytes = moved.disk_bytes.unwrap_or(disk.size_bytes());
         outgoing.snapshot = Some(SnapshotLayer { file, disk_bytes });
         outgoing
+    }
+
+    /// Marks everything that may hold data. Tracking has begun, so a write that the search misses marks its own blocks.
+    async fn mark_data(&self) {
+        let mut searched = 0;
+        let search = tokio::time::timeout(SEARCH_TIMEOUT, self.search(&mut searched));
+        if !matches!(search.await, Ok(Ok(()))) {
+            self.written.note(searched, u64::MAX);
+        }
+    }
+
+    /// All data before `searched` is marked, even if this fails or is cancelled.
+    async fn search(&self, searched: &mut u64) -> Result<(), HostError> {
+        if let Some(snapshot) = &self.snapshot {
+            let mut offset = 0;
+            while offset < snapshot.disk_bytes {
+                let mark = |offset, length| self.written.note(offset, length);
+                offset = snapshot.mark_used(offset, mark).await?;
+            }
+            return Ok(());
+        }
+        let size_bytes = self.disk.size_bytes();
+        while *searched < size_bytes {
+            for extent in self.disk.extents(*searched, size_bytes - *searched).await? {
+                if !extent.zeroes {
+                    self.written.note(*searched, extent.length);
+                }
+                *searched += extent.length;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -210,7 +244,11 @@ impl StorageCopy {
             status,
             finish.clone(),
         );
+        let searched = disks.clone();
         let copying = host_util::spawn(async move {
+            let searches: Vec<_> = searched.iter().map(|disk| disk.mark_data()).collect();
+            join_all(searches).await;
+            drop(searched);
             let ended = copy.await;
             if let Err(error) = &ended {
                 tracing::warn!(error = error.to_string(), "the disk copy failed");

@@ -118,6 +118,19 @@ impl SnapshotLayer {
         }
     }
 
+    /// Passes the offset and length of each used part of the file to `mark`, for the disk's next range from `offset` on.
+    /// Returns the end of that range.
+    pub async fn mark_used(&self, offset: u64, mark: impl Fn(u64, u64)) -> Result<u64, ViewError> {
+        let first = offset / BLOCK_BYTES;
+        for (block, entry) in self.present(first..first + SEARCH_ENTRIES_MAX).await? {
+            mark(block * ENTRY_BYTES, ENTRY_BYTES);
+            if matches!(entry, Entry::Preserved(_)) {
+                mark(self.block_offset(block), BLOCK_BYTES);
+            }
+        }
+        Ok((first + SEARCH_ENTRIES_MAX) * BLOCK_BYTES)
+    }
+
     /// The offset of a block in the file.
     pub(super) fn block_offset(&self, block: u64) -> u64 {
         SnapshotKind::blocks_at(self.disk_bytes) + block * BLOCK_BYTES
