@@ -18,7 +18,7 @@ use proto::broker as wire;
 use proto::broker::copies_server::{Copies, CopiesServer};
 use proto::broker::fill_image_part::Part as WirePart;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::Disk;
+use storage_disk::disk::{DataRanges, Disk};
 use storage_disk::store::Store;
 use storage_disk::store::files::READ_BYTES_MAX;
 use tokio::sync::mpsc;
@@ -128,6 +128,9 @@ impl CopyService {
                 let map = checksum.map_to(offset);
                 store.save_data_map(volume, path, map).await;
                 if is_end {
+                    store
+                        .save_allocation(volume, path, disk.token, writer.written.clone())
+                        .await;
                     reporter.complete(offset, checksum.finish()).await;
                     return Ok(());
                 }
@@ -167,14 +170,17 @@ impl CopyService {
             let write = async {
                 loop {
                     match writer.segment(|_, _| {}).await? {
-                        Stop::End => return Ok(writer.position),
+                        Stop::End => return Ok((writer.position, writer.written.clone())),
                         stop => reporter.checkpoint(writer.position, stop).await?,
                     }
                 }
             };
             watched(&opener, write).await
         };
-        let offset = lease.bound(copy).await?;
+        let (offset, written) = lease.bound(copy).await?;
+        self.store
+            .save_allocation(&disk.volume, &disk.path, disk.token, written)
+            .await;
         reporter.complete(offset, Vec::new()).await;
         Ok(())
     }
@@ -207,6 +213,8 @@ struct Writer {
     /// Earlier calls have written everything before this offset.
     start: u64,
     position: u64,
+    /// Includes everything before `start`.
+    written: DataRanges,
 }
 
 impl Writer {
@@ -221,6 +229,7 @@ impl Writer {
             parts,
             start,
             position: start,
+            written: DataRanges::before(start),
         })
     }
 
@@ -248,6 +257,7 @@ impl Writer {
                     return Ok(Stop::Interrupted(Status::invalid_argument(message)));
                 }
                 observe(offset, &data);
+                self.written.insert(offset, data.len() as u64);
                 (self.position, bytes) = (end, bytes + data.len());
                 if !data.is_empty() {
                     // If the write has failed, its error ends the segment.

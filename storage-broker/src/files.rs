@@ -7,13 +7,13 @@ use proto::broker as wire;
 use proto::broker::files_server::{Files, FilesServer};
 use proto::broker::write_file_request::Part;
 use storage_disk::dialer::Dialer;
-use storage_disk::disk::Disk;
+use storage_disk::disk::{DataRanges, Disk};
 use storage_disk::store::files::{PrivatePath, PrivatePathError, READ_BYTES_MAX};
 use storage_disk::store::{Store, VolumeRef};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::opener::Opener;
-use crate::parse::{to_status, token, volume};
+use crate::parse::{path, to_status, token, volume};
 
 /// Chunks that are written to a disk concurrently.
 const IN_FLIGHT: usize = 8;
@@ -108,6 +108,25 @@ impl Files for FileService {
             }
         }
         broken.map_or(Ok(Response::new(wire::FileReply {})), Err)
+    }
+
+    async fn save_allocation(
+        &self,
+        request: Request<wire::SaveAllocationRequest>,
+    ) -> Result<Response<wire::FileReply>, Status> {
+        let request = request.into_inner();
+        let file = request.file.unwrap_or_default();
+        let (volume, path, token) = (
+            volume(file.volume)?,
+            path(&file.path)?,
+            token(request.token)?,
+        );
+        let ranges = DataRanges::decode(&request.ranges);
+        let ranges = ranges.ok_or_else(|| Status::invalid_argument("the ranges are malformed"))?;
+        self.store
+            .save_allocation(&volume, &path, token, ranges)
+            .await;
+        Ok(Response::new(wire::FileReply {}))
     }
 
     async fn rename(

@@ -35,7 +35,7 @@ pub(crate) struct DiskRef {
     pub(crate) volume: VolumeRef,
     pub(crate) path: DiskPath,
     uid: u32,
-    token: Token,
+    pub(crate) token: Token,
 }
 
 pub(crate) fn disk_ref(disk: wire::OpenedDisk) -> Result<DiskRef, Status> {

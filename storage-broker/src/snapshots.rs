@@ -111,11 +111,15 @@ async fn fill(
 ) -> Result<wire::RevertDiskReply, Status> {
     let (file, backing) = open_backed(broker, opener, backed, Some(under)).await?;
     let disk = BackedDisk::new(file, backing).map_err(failed)?;
+    let allocation = disk.allocation().inspect(|it| it.become_sole_writer());
     let progress = tokio::select! {
         progress = disk.fill_alone(offset, FILL_BUDGET) => progress.map_err(failed)?,
         refused = opener.refused() => return Err(refused),
         full = opener.is_full() => return Err(full),
     };
+    if let Some(allocation) = allocation {
+        allocation.save().await;
+    }
     let next = match progress {
         FillProgress::Reached(offset) => Some(offset),
         FillProgress::Complete => None,
@@ -147,6 +151,9 @@ pub(crate) async fn read(
             return Err(Status::invalid_argument("the range exceeds the disk size"));
         }
         let through = self::through(&opener, &request.through).await?;
+        if let Some(allocation) = disk.allocation() {
+            allocation.read_through(request.through.iter().map(|it| it.path.clone()).collect());
+        }
         let layout = if !through.is_empty() || request.backed.is_some() {
             Layout::Disk(DataMap::default())
         } else if request.snapshot_disk_bytes > 0 {
@@ -322,6 +329,7 @@ pub(crate) async fn revert(
         }
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
+        let allocation = disk.allocation().inspect(|it| it.become_sole_writer());
         let keeping = CowDisk::new(disk, kept);
         let until = Instant::now() + WORK_BUDGET;
         let mut next = Some(request.offset);
@@ -339,6 +347,9 @@ pub(crate) async fn revert(
                 next = step => next.map_err(failed)?,
                 refused = opener.refused() => return Err(refused),
             };
+        }
+        if let Some(allocation) = allocation {
+            allocation.save().await;
         }
         Ok(wire::RevertDiskReply { next })
     }))

@@ -11,6 +11,7 @@ use proto::broker as wire;
 use proto::broker::broker_client::BrokerClient;
 use proto::broker::files_client::FilesClient;
 use proto::broker::write_file_request::Part;
+use storage_disk::disk::DataRanges;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -318,6 +319,19 @@ impl VolumeFiles {
     ) -> io::Result<()> {
         let disk = self.opened_disk((path, token), uid);
         self.stream(Part::Disk(disk), chunks).await
+    }
+
+    /// Records where a complete copy has data. A failure only makes later copies of it slower.
+    pub(crate) async fn save_allocation(&self, (path, token): (&str, Token), ranges: &DataRanges) {
+        let request = wire::SaveAllocationRequest {
+            file: Some(self.file(path)),
+            token: token.0,
+            ranges: ranges.encode(),
+        };
+        let save = async { in_time(self.client().await?.save_allocation(request)).await };
+        if let Err(error) = save.await {
+            tracing::warn!(path, %error, "cannot store the allocation map");
+        }
     }
 
     fn opened_disk(&self, (path, token): (&str, Token), uid: u32) -> wire::OpenedDisk {

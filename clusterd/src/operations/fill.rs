@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cluster_model::operations::Task;
+use storage_disk::disk::DataRanges;
 use tokio::sync::mpsc;
 
 use super::target::Target;
@@ -45,6 +46,8 @@ pub(super) async fn copy(attempt: &Attempt, index: usize) -> Result<(), Fault> {
 /// Passes the data to the broker, in one call for each checkpoint.
 async fn write(target: &Target<'_>, mut source: Source) -> Result<(), Fault> {
     let mut position = 0;
+    // Beyond the checkpoint, other attempts write only the same data as this one.
+    let mut ranges = DataRanges::before(target.file.checkpoint);
     loop {
         let (send, chunks) = mpsc::channel(QUEUED_MAX);
         let feed = async {
@@ -59,6 +62,7 @@ async fn write(target: &Target<'_>, mut source: Source) -> Result<(), Fault> {
                 };
                 let end = target.check(&extent, position)?;
                 sent_bytes += extent.data.len() as u64;
+                ranges.insert(extent.offset, extent.data.len() as u64);
                 if !extent.data.is_empty() && send.send((extent.offset, extent.data)).await.is_err()
                 {
                     break;
@@ -73,6 +77,9 @@ async fn write(target: &Target<'_>, mut source: Source) -> Result<(), Fault> {
         let write = target.volume.write_disk(file, target.uid, chunks);
         let (fed, written) = tokio::join!(feed, write);
         written.map_err(|error| target.write_fault(error))?;
+        if matches!(fed, Ok(true)) {
+            target.volume.save_allocation(file, &ranges).await;
+        }
         target.checkpoint(position, matches!(fed, Ok(true))).await?;
         if fed? {
             return Ok(());

@@ -12,6 +12,7 @@ use cluster_model::remote::{MoveKey, RemoteEnd, Request};
 use cluster_model::{ClusterState, Disk, DiskId, Migration, MigrationId, NodeId, Token};
 use host_util::failpoint;
 use proto::peer::{FilePiece, ReadFileReply, ReadFileRequest};
+use storage_disk::disk::DataRanges;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
@@ -159,7 +160,8 @@ impl Fetch<'_> {
                 // Both run to their end, so no write is in flight when this returns.
                 let (fed, written) = tokio::join!(feed, write);
                 written?;
-                fed?;
+                let ranges = fed?;
+                volume.save_allocation(target, &ranges).await;
                 progress.finished_bytes += file.size_bytes;
                 failpoint::reach("remote.after_file").await?;
             } else if file.made {
@@ -175,8 +177,8 @@ impl Fetch<'_> {
         (source, size_bytes): (DiskId, u64),
         chunks: mpsc::Sender<(u64, Bytes)>,
         progress: &mut Progress,
-    ) -> Result<(), FetchError> {
-        let mut next = Some(0);
+    ) -> Result<DataRanges, FetchError> {
+        let (mut next, mut ranges) = (Some(0), DataRanges::default());
         while let Some(offset) = next {
             let reply = self.read_part(remote, source, offset).await?;
             next = reply.next;
@@ -187,6 +189,7 @@ impl Fetch<'_> {
                 if offset.saturating_add(data.len() as u64) > size_bytes {
                     return Err(FetchError::Range);
                 }
+                ranges.insert(offset, data.len() as u64);
                 chunks
                     .send((offset, data.into()))
                     .await
@@ -203,7 +206,7 @@ impl Fetch<'_> {
                 progress.reported_at = Instant::now();
             }
         }
-        Ok(())
+        Ok(ranges)
     }
 
     async fn read_part(

@@ -150,6 +150,9 @@ impl Monitor {
         if let Some(routes) = &self.lock().routes {
             disk.take_ways(routes);
         }
+        if let Some(allocation) = disk.allocation() {
+            allocation.maintain();
+        }
         let inserted = hotplug.insert_disk(number, config, disk.clone());
         inserted.map_err(PlugError::Refused)?;
         self.machine.gate().add_disk(disk.clone());

@@ -5,10 +5,11 @@
 //! newer token seen. A delayed permit therefore cannot start a VM that another node owns. The gate then starts the
 //! vCPUs and enforces the lease deadline.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use host_util::failpoint::{self, Tripped};
-use storage_disk::disk::RekeyReason;
+use storage_disk::disk::{Allocation, RekeyReason};
 
 use super::Monitor;
 use super::events::MonitorEvent;
@@ -70,6 +71,9 @@ impl Monitor {
             state.phase.after(Event::Permitted)?;
             (made, state.phase)
         };
+        for allocation in self.allocations() {
+            allocation.maintain();
+        }
         let log_index = permit.log_index();
         let running_ns = self.machine.gate().run(permit)?;
         {
@@ -91,6 +95,12 @@ impl Monitor {
         }
         failpoint::reach("run.after").await?;
         Ok(running_ns)
+    }
+
+    /// Returns the allocation maps of the disks that are on NFS.
+    pub(super) fn allocations(&self) -> Vec<Arc<Allocation>> {
+        let disks = self.machine.current_disks();
+        disks.iter().filter_map(|disk| disk.allocation()).collect()
     }
 
     /// Announces the VM's location while it runs here. Bridges need this after a migration, and after a pause that took

@@ -175,12 +175,22 @@ impl Monitor {
         if !drains {
             self.lock().undrained = true;
             blocking(move || gate.close()).await?;
+            if phase.is_running() {
+                self.save_allocations().await;
+            }
             return Ok(());
         }
         blocking(move || gate.stop_vcpus()).await?;
         let drained = self.machine.drain(STOP_TIMEOUT).await;
         self.machine.gate().hold();
+        self.save_allocations().await;
         Ok(drained?)
+    }
+
+    async fn save_allocations(&self) {
+        let allocations = self.allocations();
+        let saves: Vec<_> = allocations.iter().map(|it| it.save()).collect();
+        futures::future::join_all(saves).await;
     }
 
     /// Ends the process, unless a newer token than the caller's has been seen.

@@ -119,6 +119,9 @@ impl BackedDisk {
                 image_bytes,
             });
         }
+        if let Some(allocation) = file.allocation() {
+            allocation.set_backed(true);
+        }
         let watches = [file.watch(), backing.map.watch(), backing.image.watch()];
         let status = watch::Sender::new(file.watch().borrow().clone());
         let source = Source::new(file.clone(), backing, is_owner);
@@ -254,6 +257,9 @@ impl Inner {
             return Ok(FillProgress::Reached(source.offset_of(*next)));
         }
         *self.source.locked() = None;
+        if let Some(allocation) = self.file.allocation() {
+            allocation.set_backed(false);
+        }
         // No later release reaches the map, and a request may still be reading it.
         source.map.file.release();
         self.publish();
@@ -297,7 +303,7 @@ impl Inner {
 impl Disk for BackedDisk {
     crate::forward_to_disk! {
         self => self.inner.file;
-        size_bytes, has_grown, can_discard, is_held, give_back, statistics
+        size_bytes, has_grown, can_discard, is_held, give_back, statistics, allocation
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {

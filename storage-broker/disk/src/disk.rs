@@ -18,6 +18,7 @@
 //! sent but never answered, so the server may still execute it. A *re-key* switches to a newer fencing token, which
 //! makes the server reject such writes, and then replays them in order.
 
+pub(crate) mod allocation;
 mod brokered;
 mod engine;
 mod fenced;
@@ -45,6 +46,7 @@ use crate::relay::Relay;
 use crate::tls::ClientTls;
 use crate::volume::{DiskPath, VolumeAddress, VolumeUrl};
 
+pub use allocation::{Allocation, DataRanges};
 use brokered::BrokeredDisk;
 pub(crate) use brokered::dial as dial_broker;
 pub use fenced::FencedDisk;
@@ -314,7 +316,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Returns consecutive extents starting at `offset`. They may end before the range does, and the caller then
     /// continues from there. A non-empty range yields at least one.
     ///
-    /// A directory reports its holes. NFSv3 cannot, so the whole range counts as data.
+    /// On NFSv3, the whole range counts as data unless the file has a valid [`Allocation`].
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
         check_range(offset, length, self.size_bytes())?;
         let whole = Extent {
@@ -322,6 +324,11 @@ pub trait Disk: Send + Sync + fmt::Debug {
             zeroes: false,
         };
         Ok(Vec::from_iter((length > 0).then_some(whole)))
+    }
+
+    /// Returns the allocation map of the disk's own file, if that is on NFS.
+    fn allocation(&self) -> Option<Arc<Allocation>> {
+        None
     }
 
     /// Puts every write begun before it on stable storage.

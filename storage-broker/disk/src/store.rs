@@ -2,6 +2,7 @@
 //!
 //! Every operation is idempotent, so it can be repeated after a crash or a lost reply. Connections and file handles are only cached.
 
+mod allocation;
 mod backend;
 mod backups;
 mod brokered;

@@ -354,7 +354,7 @@ impl Disk for WatchedDisk {
     crate::forward_to_disk! {
         self => self.disk;
         size_bytes, has_grown, can_discard, hold, release, is_held, give_back, watch,
-        writes_unanswered, take_ways, statistics
+        writes_unanswered, take_ways, statistics, allocation
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {

@@ -69,8 +69,14 @@ pub(super) async fn grow(
 ) -> Result<wire::GrowDiskReply, Status> {
     let (volume, path) = (volume(request.volume)?, path(&request.path)?);
     let (size_bytes, token) = (request.size_bytes, token(request.token)?);
-    let grown = store.grow_disk(&volume, &path, size_bytes, token);
-    grown.await.map_err(to_status)?;
+    let grown = if request.is_idle {
+        store
+            .grow_idle_disk(&volume, &path, size_bytes, token)
+            .await
+    } else {
+        store.grow_disk(&volume, &path, size_bytes, token).await
+    };
+    grown.map_err(to_status)?;
     tracing::info!(volume = %volume.url, %path, size_bytes, "grown");
     Ok(wire::GrowDiskReply {})
 }

@@ -3,6 +3,7 @@
 mod common;
 mod late;
 
+mod allocation;
 mod conformance;
 mod daemon_directory;
 mod devices;

@@ -66,6 +66,7 @@ impl Broker {
                 path: file.path,
                 size_bytes,
                 token: token.0,
+                is_idle: vm.ownership.owner.is_none(),
             };
             let what = "grow a disk";
             let grown = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use cluster_model::ids::{MigrationId, SnapshotId, Token};
 use migration_core::{
-    BandwidthCap, CopyStage, CopyStatus, Credentials, DiskSink, HostError, MachineSource,
-    SendOptions, SendStage, SendStatus, Ticket, local_sinks,
+    BandwidthCap, CopyStage, CopyStatus, Credentials, HostError, MachineSource, SendOptions,
+    SendStage, SendStatus, Ticket, local_sinks,
 };
 use proto::machine_file::{MachineDevices, MachineDisk, MachineSnapshot};
 use storage_disk::snapshot::SnapshotWriter;
@@ -100,7 +100,7 @@ impl Monitor {
             .await?;
         let snapshots = copies.iter().flat_map(|copy| &copy.snapshots);
         let files = (copies.iter().map(|copy| &copy.file)).chain(snapshots.map(|(_, file)| file));
-        let sinks = files.map(|file| Arc::new(IncomingDisk(file.clone())) as Arc<dyn DiskSink>);
+        let sinks = files.map(|file| IncomingDisk::sink(file.clone(), Vec::new()));
         let credentials = Credentials {
             migration_id: request.id.0,
             ticket: Ticket([0; size_of::<Ticket>()]),

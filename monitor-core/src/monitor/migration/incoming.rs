@@ -12,8 +12,8 @@ use std::time::Duration;
 use host_util::failpoint;
 use migration_core::tls::ExpectedSource;
 use migration_core::{
-    Credentials, DiskSink, DiskStreams, HostError, ReceiveOptions, ReceiveStatus, receive,
-    receive_stream, take_disks,
+    Credentials, DiskStreams, HostError, ReceiveOptions, ReceiveStatus, receive, receive_stream,
+    take_disks,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -135,7 +135,7 @@ impl Monitor {
         if copies.is_empty() {
             return None;
         }
-        let sink = |disk| Arc::new(IncomingDisk(disk)) as Arc<dyn DiskSink>;
+        let sink = |disk| IncomingDisk::sink(disk, self.allocations());
         let sinks = copies.into_iter().map(sink).collect();
         let (streams, taken) = mpsc::channel(1);
         let monitor = self.clone();

@@ -16,7 +16,7 @@ use migration_core::{
     Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendError,
     SendOptions, copy_disks,
 };
-use storage_disk::disk::DiskStatus;
+use storage_disk::disk::{Allocation, DiskStatus};
 use storage_disk::snapshot::SnapshotLayer;
 use storage_disk::watched::DirtyBitmap;
 use tokio::sync::watch;
@@ -163,18 +163,22 @@ impl DiskSource for OutgoingDisk {
 }
 
 /// A disk that is copied from the source. It has its own handle, because the VM's is held until the VM runs.
-pub(super) struct IncomingDisk(pub(super) Arc<dyn Disk>);
+pub(super) struct IncomingDisk {
+    file: Arc<dyn Disk>,
+    /// The allocation maps of the VM's own handles, one of which may continue with this file.
+    successors: Vec<Arc<Allocation>>,
+}
 
 #[async_trait]
 impl DiskSink for IncomingDisk {
     fn size_bytes(&self) -> u64 {
-        self.0.size_bytes()
+        self.file.size_bytes()
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), HostError> {
         tokio::select! {
             biased;
-            written = self.0.write(offset, data) => Ok(written?),
+            written = self.file.write(offset, data) => Ok(written?),
             why = self.stuck() => Err(why),
         }
     }
@@ -182,16 +186,30 @@ impl DiskSink for IncomingDisk {
     async fn flush(&self) -> Result<(), HostError> {
         tokio::select! {
             biased;
-            flushed = self.0.flush() => Ok(flushed?),
-            why = self.stuck() => Err(why),
+            flushed = self.file.flush() => flushed?,
+            why = self.stuck() => return Err(why),
         }
+        // A flush follows the copy's last write.
+        if let Some(copier) = self.file.allocation() {
+            for successor in &self.successors {
+                successor.continue_from(&copier);
+            }
+        }
+        Ok(())
     }
 }
 
 impl IncomingDisk {
+    pub(super) fn sink(file: Arc<dyn Disk>, successors: Vec<Arc<Allocation>>) -> Arc<dyn DiskSink> {
+        if let Some(allocation) = file.allocation() {
+            allocation.become_sole_writer();
+        }
+        Arc::new(IncomingDisk { file, successors })
+    }
+
     /// Waits until the disk stalls, fails or needs a new token. A guest would wait for recovery, but a copy fails.
     async fn stuck(&self) -> HostError {
-        let mut status = self.0.watch();
+        let mut status = self.file.watch();
         let is_stuck = |status: &DiskStatus| {
             !matches!(
                 status.state,

@@ -24,11 +24,11 @@ use super::open::{Opened, open_file};
 use super::shared::Shared;
 use super::writes::{Sequence, WriteLog};
 use super::{
-    DiskSpec, DiskState, DiskStatus, DrainError, Drained, OpenError, RekeyError, RekeyReason,
-    UNCOMMITTED_BYTES_MAX,
+    Allocation, DiskSpec, DiskState, DiskStatus, DrainError, Drained, OpenError, RekeyError,
+    RekeyReason, UNCOMMITTED_BYTES_MAX,
 };
 use crate::dialer::Dialer;
-use crate::nfs::client::{Limits, ReadReply};
+use crate::nfs::client::{Limits, ReadReply, Stamp};
 use crate::nfs::{
     CallError, CommitReply, Credential, FileHandle, NfsClient, NfsError, Stable, Status, WriteReply,
 };
@@ -113,6 +113,8 @@ struct Replay {
 
 /// The result of one NFS call.
 enum Completion {
+    /// The GETATTR that the allocation map needs before a write.
+    Stamp(Result<Stamp, NfsError>),
     Read {
         piece: Piece,
         result: Result<ReadReply, NfsError>,
@@ -134,6 +136,7 @@ pub(crate) struct Engine {
     dialer: Dialer,
     status: watch::Sender<DiskStatus>,
     shared: Arc<Shared>,
+    allocation: Arc<Allocation>,
 
     link: Link,
     /// Set after a route change. The old connection sends nothing new, and calls unanswered at this time are lost.
@@ -154,6 +157,7 @@ pub(crate) struct Engine {
     flush_pattern: FlushPattern,
     drains: Vec<oneshot::Sender<Result<Drained, DrainError>>>,
     commit_sent: bool,
+    stamp_sent: bool,
 
     /// A WRITE under the current token was lost with its connection.
     in_doubt: bool,
@@ -175,6 +179,7 @@ impl Engine {
         opened: Opened,
         status: watch::Sender<DiskStatus>,
         shared: Arc<Shared>,
+        allocation: Arc<Allocation>,
     ) -> Engine {
         Engine {
             token: spec.token,
@@ -183,6 +188,7 @@ impl Engine {
             dialer,
             status,
             shared,
+            allocation,
             link: Link::Up {
                 client: opened.client,
             },
@@ -200,6 +206,7 @@ impl Engine {
             flush_pattern: FlushPattern::default(),
             drains: Vec::new(),
             commit_sent: false,
+            stamp_sent: false,
             in_doubt: false,
             must_check_verifier: false,
             rekey_wanted: None,
@@ -328,6 +335,7 @@ impl Engine {
         self.token = token;
         self.calls = FuturesUnordered::new();
         self.commit_sent = false;
+        self.stamp_sent = false;
         self.in_doubt = false;
         self.rekey_wanted = None;
         self.stall = None;

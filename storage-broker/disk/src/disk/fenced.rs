@@ -21,8 +21,8 @@ use super::engine::{Engine, Rekey, Request};
 use super::open::open_file;
 use super::shared::Shared;
 use super::{
-    Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained,
-    OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
+    Allocation, Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError,
+    Drained, Extent, OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
 };
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
@@ -42,6 +42,7 @@ pub struct FencedDisk {
     status: watch::Receiver<DiskStatus>,
     shared: Arc<Shared>,
     prober: Prober,
+    allocation: Arc<Allocation>,
 }
 
 impl FencedDisk {
@@ -72,6 +73,12 @@ impl FencedDisk {
             latency: LatencyHistogram::new(Instant::now()),
             progress: AtomicU64::new(0),
         });
+        let allocation = Arc::new(Allocation::new(
+            (url, spec, dialer),
+            &opened.attributes,
+            shared.clone(),
+            status.clone(),
+        ));
         let engine = Engine::new(
             url.clone(),
             spec.clone(),
@@ -79,6 +86,7 @@ impl FencedDisk {
             opened,
             status_sender,
             shared.clone(),
+            allocation.clone(),
         );
         host_util::spawn(engine.run(request_queue, rekey_queue));
         Ok(FencedDisk {
@@ -89,6 +97,7 @@ impl FencedDisk {
             status,
             shared,
             prober: Prober::new(url, spec, dialer),
+            allocation,
         })
     }
 
@@ -131,7 +140,9 @@ impl Disk for FencedDisk {
     }
 
     fn has_grown(&self, size_bytes: u64) {
-        self.size_bytes.fetch_max(size_bytes, Ordering::Relaxed);
+        if self.size_bytes.fetch_max(size_bytes, Ordering::Relaxed) < size_bytes {
+            self.allocation.request_save();
+        }
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
@@ -184,6 +195,15 @@ impl Disk for FencedDisk {
 
     fn can_discard(&self) -> bool {
         false
+    }
+
+    async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
+        check_range(offset, length, self.size_bytes())?;
+        Ok(self.allocation.extents(offset, length).await)
+    }
+
+    fn allocation(&self) -> Option<Arc<Allocation>> {
+        Some(self.allocation.clone())
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
@@ -267,7 +287,7 @@ impl Disk for FencedDisk {
         };
         tokio::select! {
             biased;
-            result = drained => result?,
+            result = drained => result?.inspect(|_| self.allocation.hand_over()),
             error = needs_rekey => Err(error),
             () = tokio::time::sleep(timeout) => Err(DrainError::TimedOut(timeout)),
         }

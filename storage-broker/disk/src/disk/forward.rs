@@ -18,6 +18,9 @@ macro_rules! forward_to_disk {
     (@can_discard $self:ident $inner:expr) => {
         fn can_discard(&$self) -> bool { $inner.can_discard() }
     };
+    (@allocation $self:ident $inner:expr) => {
+        fn allocation(&$self) -> Option<::std::sync::Arc<$crate::disk::Allocation>> { $inner.allocation() }
+    };
     (@hold $self:ident $inner:expr) => {
         fn hold(&$self) { $inner.hold() }
     };

@@ -30,6 +30,15 @@ const LIST_BYTES_MAX: u32 = 64 * 1024;
 /// The longest name accepted in a listing.
 const NAME_BYTES_MAX: u32 = 1_024;
 
+/// The attributes that show whether a file has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(crate) gid: u32,
+    pub(crate) size_bytes: u64,
+    /// On the server's clock.
+    pub(crate) modified_ns: u64,
+}
+
 /// A position in a directory listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListCursor {
@@ -137,18 +146,31 @@ impl NfsClient {
         self.call(GETATTR, credential, &arguments, decode).await
     }
 
-    /// Returns a file's modification time on the server's clock, in nanoseconds.
-    pub(crate) async fn modified_ns(
+    pub(crate) async fn stamp(&self, credential: Credential, file: &FileHandle) -> Result<Stamp> {
+        let slot = self.slot(GETATTR.0).await?;
+        self.start_stamp(slot, credential, file).await
+    }
+
+    /// Starts a GETATTR immediately, before the future is polled.
+    pub(crate) fn start_stamp(
         &self,
+        slot: Slot,
         credential: Credential,
         file: &FileHandle,
-    ) -> Result<u64> {
+    ) -> impl Future<Output = Result<Stamp>> + Send + use<> {
         let arguments = nfs3::GETATTR3args {
             object: file.wire(),
         };
-        let decode = |reply: &mut Decoder| reply.fixed::<nfs3::fattr3>().map(|it| it.mtime);
-        let time = self.call(GETATTR, credential, &arguments, decode).await?;
-        Ok(u64::from(time.seconds) * 1_000_000_000 + u64::from(time.nseconds))
+        let begun = self.begin(slot, GETATTR.1, credential, &arguments);
+        complete(GETATTR.0, begun, move |reply| {
+            let found: nfs3::fattr3 = reply.fixed()?;
+            let time = found.mtime;
+            Ok(Stamp {
+                gid: found.gid,
+                size_bytes: found.size,
+                modified_ns: u64::from(time.seconds) * 1_000_000_000 + u64::from(time.nseconds),
+            })
+        })
     }
 
     /// Sends SETATTR exactly once.

@@ -217,6 +217,12 @@ impl CowDisk {
 
     /// Makes a snapshot's files follow the disk. The caller holds the lock on the list.
     fn adopt(&self, kept: &SnapshotWriter) {
+        if kept.keeps == SnapshotKind::Contents
+            && let Some(disk) = self.allocation()
+            && let Some(snapshot) = kept.file.allocation()
+        {
+            disk.cover_with(&snapshot);
+        }
         for file in kept.files() {
             if self.inner.disk().is_held() {
                 file.hold();
@@ -328,7 +334,7 @@ impl CowDisk {
 impl Disk for CowDisk {
     crate::forward_to_disk! {
         self => self.inner.disk();
-        size_bytes, has_grown, can_discard, is_held, statistics
+        size_bytes, has_grown, can_discard, is_held, statistics, allocation
     }
 
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {

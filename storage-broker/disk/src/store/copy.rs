@@ -7,6 +7,7 @@ use futures::stream::FuturesUnordered;
 use super::VolumeError;
 use super::image::{BLOCK_BYTES, Image};
 use super::nfs::NfsVolume;
+use crate::disk::DataRanges;
 use crate::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable};
 
 /// Blocks that are copied concurrently.
@@ -16,7 +17,7 @@ const IN_FLIGHT: usize = 8;
 const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
 
 impl NfsVolume {
-    /// Copies the blocks of `image` that are not all zeroes to stable storage.
+    /// Copies the blocks of `image` that are not all zeroes to stable storage, and returns their ranges.
     pub(super) async fn copy(
         &self,
         client: &NfsClient,
@@ -24,7 +25,8 @@ impl NfsVolume {
         file: &FileHandle,
         image: &Image,
         what: &str,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<DataRanges, VolumeError> {
+        let mut ranges = DataRanges::default();
         let failed = |error| self.failed(what, error);
         let limits = client.fsinfo(credential).await.map_err(failed)?;
         let target = &Target {
@@ -44,6 +46,7 @@ impl NfsVolume {
                     block = blocks.try_next(), if takes_block => match block? {
                         Some((offset, block)) => {
                             uncommitted_bytes += block.len();
+                            ranges.insert(offset, block.len() as u64);
                             in_flight.push(target.write(offset, block));
                         }
                         None => has_ended = true,
@@ -62,7 +65,7 @@ impl NfsVolume {
                 });
             }
         }
-        Ok(())
+        Ok(ranges)
     }
 }
 

@@ -21,6 +21,8 @@ use std::sync::Mutex;
 use super::image::Image;
 use super::nfs::NfsVolume;
 use super::{NewDisk, VolumeError, check_existing, sidecar_name};
+use crate::disk::DataRanges;
+use crate::disk::allocation::record::Record;
 use crate::fence::{DISK_MODE, create_file, data_credential};
 use crate::nfs::client::SetAttributes;
 use crate::nfs::{FileHandle, NfsClient, NfsError, Status};
@@ -87,9 +89,10 @@ impl NfsVolume {
             .setattr(data, &file, size)
             .await
             .map_err(|error| self.failed(&what, error))?;
-        if let Some(image) = image {
-            self.copy(&client, data, &file, image, &what).await?;
-        }
+        let ranges = match image {
+            Some(image) => self.copy(&client, data, &file, image, &what).await?,
+            None => DataRanges::default(),
+        };
         // Read the attributes back: some servers map groups, which would defeat fencing.
         match self.existing(&client, &file, disk).await {
             Err(VolumeError::Exists { .. }) => {
@@ -103,12 +106,17 @@ impl NfsVolume {
             }
             kept => kept?,
         }
+        // Nobody else writes the file before it has its name.
+        let version = self.settled_version(&client, &file, disk.token).await;
         if let Err(error) = client.link(self.broker(), &file, &place, name).await {
             // If another creator was faster, its disk is equivalent.
             let taken = error.status() == Some(Status::NFS3ERR_EXIST);
             if !taken || !self.already_exists(&client, &place, disk).await? {
                 return Err(self.failed(&what, error));
             }
+        } else if let Some(version) = version {
+            self.write_map(&client, &disk.path, Record::settled(version, ranges))
+                .await;
         }
         self.remove(&client, &place, &new, &what).await
     }

@@ -268,9 +268,9 @@ impl Store {
         };
         let export = self.open_export(volume, url);
         let client = export.client().await?;
-        let modified_ns = client.modified_ns(export.broker(), &file).await;
+        let stamp = client.stamp(export.broker(), &file).await;
         let failed = |error| export.failed(&format!("inspect `{image}`"), error);
-        Ok(Some((stat.size_bytes, modified_ns.map_err(failed)?)))
+        Ok(Some((stat.size_bytes, stamp.map_err(failed)?.modified_ns)))
     }
 }
 

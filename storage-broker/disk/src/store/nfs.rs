@@ -5,6 +5,7 @@ mod operations;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub(super) struct NfsVolume {
     connected: tokio::sync::Mutex<Option<Connected>>,
     /// Disks being created by requests that have not ended.
     pub(super) busy: Mutex<HashSet<DiskPath>>,
+    /// Whether this process has looked for allocation maps without a disk.
+    pub(super) has_swept_maps: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -63,6 +66,7 @@ impl NfsVolume {
             reference,
             connected: tokio::sync::Mutex::new(None),
             busy: Mutex::new(HashSet::new()),
+            has_swept_maps: AtomicBool::new(false),
         }
     }
 

@@ -74,6 +74,13 @@ impl Engine {
         let Some(slot) = client.connection().try_slot() else {
             return false;
         };
+        if !self.allocation.admit(offset, data.len() as u64) {
+            if !std::mem::replace(&mut self.stamp_sent, true) {
+                let call = client.start_stamp(slot, self.credential(), &self.file);
+                self.calls.push(call.map(Completion::Stamp).boxed());
+            }
+            return false;
+        }
         // The server may have restarted with a smaller limit. The rest follows as after a short write.
         let data = data.slice(..data.len().min(self.limits.write_bytes_max as usize));
         let sent = Instant::now();

@@ -65,6 +65,15 @@ fn recovery_for(error: &NfsError, volume: &str) -> Recovery {
 impl Engine {
     pub(super) fn finished(&mut self, done: Completion) {
         match done {
+            Completion::Stamp(result) => {
+                self.stamp_sent = false;
+                match result {
+                    Err(error @ NfsError::Call { .. }) => self.handle_error(Kind::Write, &error),
+                    result => self
+                        .allocation
+                        .begin_writing(&self.file, result.ok(), self.token),
+                }
+            }
             Completion::Read {
                 piece,
                 result: Ok(reply),

@@ -20,7 +20,9 @@ impl NfsVolume {
     /// contents.
     pub(in crate::store) async fn delete(&self, disk: &DiskToDelete) -> Result<()> {
         let path = &disk.path;
-        let exists = match self.inspect(path).await? {
+        let found = self.inspect(path).await?;
+        let is_gone = found.is_none();
+        let exists = match found {
             Some((_, file, attributes)) => self.may_delete(disk, &file, &attributes)?,
             None => false,
         };
@@ -38,6 +40,10 @@ impl NfsVolume {
         // A crashed creator may have left a temporary file.
         self.remove(&client, &place, &sidecar_name(name, "new"), &what)
             .await?;
+        // First, so that a crash leaves no map without its disk.
+        if exists || is_gone {
+            self.remove_map(&client, &place, name).await;
+        }
         if !exists {
             return self.remove_tombstones(&client, &place, disk, &what).await;
         }
