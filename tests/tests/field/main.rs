@@ -14,6 +14,7 @@ mod clocks;
 mod cloud_image;
 mod compat;
 mod contexts;
+mod copy_costs;
 mod damaged_bases;
 mod data_safety;
 mod devices;

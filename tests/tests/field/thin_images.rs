@@ -60,7 +60,7 @@ fn counter(pid: i32, name: &str) -> anyhow::Result<u64> {
 }
 
 /// Runs a step, and checks how much the NFS server reads meanwhile.
-async fn reads_at_most<T>(
+pub(super) async fn reads_at_most<T>(
     cluster: &TestCluster,
     bytes_max: u64,
     step: impl Future<Output = anyhow::Result<T>>,

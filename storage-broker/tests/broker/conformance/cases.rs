@@ -2,6 +2,7 @@
 //!
 //! On a fenced volume, the old host does not cooperate. On any other, it holds its disk, as an expired lease makes it do.
 
+mod holes;
 mod liveness;
 
 use std::sync::Arc;
@@ -49,11 +50,13 @@ pub enum Case {
     IgnoredLease,
     Probe,
     Heartbeat,
+    Holes,
 }
 
 /// `class` is the fence class that certification must assign.
 pub async fn run_all<F: Fixture>(fixture: F, class: &str) {
     let cases = [
+        Case::Holes,
         Case::Heartbeat,
         Case::Probe,
         Case::AfterEviction(Write::Data),
@@ -128,6 +131,7 @@ impl<F: Fixture> Suite<F> {
 
     async fn run(&mut self, case: Case) {
         match case {
+            Case::Holes => return self.copies_read_only_the_data().await,
             Case::Probe => return self.probe_succeeds_only_for_the_owner().await,
             Case::Heartbeat => return self.heartbeat_reaches_another_host().await,
             _ => {}
@@ -181,7 +185,7 @@ impl<F: Fixture> Suite<F> {
                 old.release();
                 writes.spawn(write(old.clone(), Write::Data));
             }
-            Case::Probe | Case::Heartbeat => unreachable!(),
+            Case::Probe | Case::Heartbeat | Case::Holes => unreachable!(),
         }
         if is_frozen {
             // The host does not know of its eviction, so only the array can have stopped its write.
