@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 
 use crate::manifest::is_plain;
-use crate::qcow2::{Checksum, Cluster, L2_ENTRIES, LayerReader};
+use crate::qcow2::{Checksum, Cluster, Frame, L2_ENTRIES, LayerReader};
 use crate::{BLOCK_BYTES, BackupError, BackupKey, Directory, DiskBackup, Extent};
 
 /// The blocks of the longest read and extent: 2 MiB. Checkpoints of restores rely on no extent crossing a multiple of it.
@@ -98,7 +98,7 @@ impl<'d> Chain<'d> {
     /// Reads all tables, but no data.
     ///
     /// # Errors
-    /// If a table is beyond the end of its file, or a file was compressed.
+    /// If a table is beyond the end of its file, or a file was compressed with zlib.
     pub async fn check_tables(&self) -> Result<(), BackupError> {
         for layer in &self.layers {
             for index in 0..self.size_bytes.div_ceil(BLOCK_BYTES * L2_ENTRIES) {
@@ -219,6 +219,8 @@ struct Run {
     blocks: Range<u64>,
     /// The offset of the data in the layer's file; `None` for zeroes.
     place: Option<u64>,
+    /// One for each block if they are compressed, and otherwise empty.
+    frames: Vec<Frame>,
     /// Whether a newer layer replaces the blocks, so that they are read only for the checksum.
     is_hidden: bool,
 }
@@ -236,6 +238,13 @@ impl Run {
         // The disk's last block may be short.
         let end = size_bytes.min(self.blocks.end * BLOCK_BYTES);
         let length = end - self.blocks.start * BLOCK_BYTES;
+        if !self.frames.is_empty() {
+            let mut data = readers[self.layer]
+                .read_frames(directory, &self.frames)
+                .await?;
+            data.truncate(length as usize);
+            return Ok((self, data.into()));
+        }
         let data = readers[self.layer].read(directory, place, length).await?;
         Ok((self, data))
     }
@@ -252,30 +261,39 @@ impl OpenLayer {
         let (mut start, mut data_blocks) = (span.blocks.start, 0);
         while start < span.blocks.end {
             let (is_hidden, mut end) = (*span.resolved(start), start + 1);
+            let is_read = !is_hidden || self.checksum.is_some();
             let place = match self.cluster(start) {
-                Cluster::Data(place) if !is_hidden || self.checksum.is_some() => Some(place),
+                Cluster::Data(place) if is_read => Some(place),
+                Cluster::Compressed(frame) if is_read => Some(frame.start()),
                 Cluster::Zeroes => None,
-                Cluster::Data(_) | Cluster::Absent => {
+                Cluster::Data(_) | Cluster::Compressed(_) | Cluster::Absent => {
                     start = end;
                     continue;
                 }
             };
-            let continuation = |block: u64| match place {
-                Some(place) => Cluster::Data(place + (block - start) * BLOCK_BYTES),
-                None => Cluster::Zeroes,
+            let continues = |block: u64| match (self.cluster(block - 1), self.cluster(block)) {
+                (Cluster::Data(last), Cluster::Data(next)) => next == last + BLOCK_BYTES,
+                (Cluster::Compressed(last), Cluster::Compressed(next)) => {
+                    next.start() == last.end()
+                }
+                (Cluster::Zeroes, Cluster::Zeroes) => true,
+                _ => false,
             };
-            while end < span.blocks.end
-                && *span.resolved(end) == is_hidden
-                && self.cluster(end) == continuation(end)
-            {
+            while end < span.blocks.end && *span.resolved(end) == is_hidden && continues(end) {
                 end += 1;
             }
+            let frame = |block: u64| match self.cluster(block) {
+                Cluster::Compressed(frame) => Some(frame),
+                _ => None,
+            };
+            let frames = (start..end).filter_map(frame).collect();
             (start..end).for_each(|block| *span.resolved(block) = true);
             data_blocks += place.map_or(0, |_| end - start);
             runs.push(Run {
                 layer,
                 blocks: start..end,
                 place,
+                frames,
                 is_hidden,
             });
             start = end;

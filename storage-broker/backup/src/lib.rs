@@ -6,6 +6,8 @@
 //!  db-20261224020000456-disk0.qcow2   the blocks written since, with the previous file as its backing file
 //!  .db-20261225020000789.incomplete   marks a backup that is being written or removed
 //!  .db-20261222020000012.deleted      marks a deleted backup whose files other backups still need
+//!  .db-20261221020000345.MS.trashed   the manifest of a backup that was moved to the trash at that time
+//!  .trash-ages                        the time that each backup has spent in the trash
 //! ```
 //!
 //! A backup exists once its manifest does. The manifest is written last and removed first, so a crash leaves only marked
@@ -56,7 +58,7 @@ pub use chain::Chain;
 pub use directory::{Directory, LocalDirectory};
 pub use key::{BackupKey, KeyError};
 pub use manifest::{DiskBackup, Encryption, Layer, Manifest, split_name};
-pub use repository::{DeleteError, DiskPlan, DiskReader, Listing, Plan, Repository};
+pub use repository::{DeleteError, DiskPlan, DiskReader, Listing, Plan, Repository, TrashEntry};
 pub use retention::{Retention, Verdict};
 
 /// The most files that a restore of one disk needs. The next backup after that is a full one.

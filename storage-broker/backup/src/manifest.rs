@@ -228,6 +228,13 @@ impl Manifest {
         })
     }
 
+    /// The numbers of the disks whose data the backup lacks.
+    pub fn excluded_disks(&self) -> Vec<u32> {
+        let disks = self.disks.iter().zip(0..);
+        let excluded = disks.filter(|(disk, _)| disk.from == DiskBackup::EXCLUDED);
+        excluded.map(|(_, number)| number).collect()
+    }
+
     /// Whether the backup needs no other.
     pub fn is_full(&self) -> bool {
         self.disks.iter().all(|disk| disk.based_on.is_none())
@@ -261,6 +268,9 @@ impl Manifest {
 }
 
 impl DiskBackup {
+    /// The location of a disk that a schedule has left out. Its file is empty, and no real disk's chain can extend it.
+    pub const EXCLUDED: &str = "excluded";
+
     /// This file and its recorded bases, newest first.
     pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
         std::iter::once(&self.layer).chain(&self.bases)

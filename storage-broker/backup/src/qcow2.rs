@@ -1,14 +1,16 @@
-//! The subset of qcow2 that backups use: version 3, 64 KiB clusters, no compression, optionally LUKS
+//! The subset of qcow2 that backups use: version 3, 64 KiB clusters, optionally LUKS or zstd
 //! (`docs/interop/qcow2.rst` in QEMU).
 //!
 //! General qcow2 libraries need a random-access file. Backups are streamed to and from the storage broker instead, and are
 //! checksummed in the same pass.
 
+mod compression;
 mod reader;
 mod writer;
 
 use xxhash_rust::xxh3::Xxh3;
 
+pub(crate) use compression::Frame;
 pub(crate) use reader::{Cluster, LayerReader};
 pub(crate) use writer::LayerWriter;
 
@@ -20,6 +22,11 @@ const CLUSTER_BITS: u32 = BLOCK_BYTES.trailing_zeros();
 /// The header's encryption method, and the extension that locates the LUKS header.
 const LUKS_METHOD: u32 = 2;
 const LUKS_EXTENSION: u32 = 0x0537_be77;
+
+/// The incompatible feature that announces a compression type, the type's place in the header, and its value for zstd.
+const COMPRESSION_FEATURE: u64 = 1 << 3;
+const COMPRESSION_TYPE_AT: usize = 104;
+const ZSTD: u8 = 1;
 
 /// The LUKS header follows the file's first cluster.
 const LUKS_AT: u64 = BLOCK_BYTES;

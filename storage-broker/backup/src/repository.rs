@@ -2,6 +2,7 @@
 
 mod disk_reader;
 mod removal;
+mod trash;
 mod verification;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use tokio::sync::mpsc;
 
 pub use self::disk_reader::DiskReader;
 pub use self::removal::DeleteError;
+pub use self::trash::TrashEntry;
 use crate::qcow2::LayerWriter;
 use crate::{
     BackupError, BackupKey, CHAIN_MAX, Chain, Directory, DiskBackup, Extent, Layer, Manifest,
@@ -30,6 +32,9 @@ type Result<T> = std::result::Result<T, BackupError>;
 pub struct Repository {
     directory: Box<dyn Directory>,
     key: Option<BackupKey>,
+    compresses: bool,
+    /// The current time, if removed backups go to the trash.
+    trashes_at_ms: Option<u64>,
 }
 
 /// The contents of a repository.
@@ -163,6 +168,8 @@ impl Repository {
         Repository {
             directory: Box::new(directory),
             key: None,
+            compresses: false,
+            trashes_at_ms: None,
         }
     }
 
@@ -170,6 +177,21 @@ impl Repository {
     #[must_use]
     pub fn with_key(self, key: Option<BackupKey>) -> Repository {
         Repository { key, ..self }
+    }
+
+    /// Compresses the disks that are written, unless they are encrypted: qcow2 cannot combine the two.
+    #[must_use]
+    pub fn with_compression(self, compresses: bool) -> Repository {
+        Repository { compresses, ..self }
+    }
+
+    /// With the current time, makes deleting and pruning move backups to the trash.
+    #[must_use]
+    pub fn with_trash(self, trashes_at_ms: Option<u64>) -> Repository {
+        Repository {
+            trashes_at_ms,
+            ..self
+        }
     }
 
     /// Lists the files without reading any manifest.
@@ -319,6 +341,10 @@ impl Repository {
             if let Some(key) = &self.key {
                 let encrypted = writer.encrypt(key);
                 encrypted.map_err(BackupError::io("write", &plan.file))?;
+            } else if self.compresses {
+                writer
+                    .compress()
+                    .map_err(BackupError::io("write", &plan.file))?;
             }
             // A failed send means that the storage has failed, and reports its own error.
             while let Some(extent) = extents.recv().await {

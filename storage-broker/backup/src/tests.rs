@@ -1,8 +1,10 @@
+mod compression;
 mod encryption;
 mod order;
 mod random_access;
 mod reads;
 mod removal;
+mod trash;
 mod verification;
 
 use std::os::unix::fs::{FileExt, PermissionsExt};

@@ -4,7 +4,11 @@ use std::io;
 
 use bytes::{Buf, Bytes};
 
-use super::{CLUSTER_BITS, COMPRESSED, L2_ENTRIES, LUKS_AT, LUKS_METHOD, MAGIC, OFFSET_MASK, ZERO};
+use super::compression::{self, Frame};
+use super::{
+    CLUSTER_BITS, COMPRESSED, COMPRESSION_FEATURE, COMPRESSION_TYPE_AT, L2_ENTRIES, LUKS_AT,
+    LUKS_METHOD, MAGIC, OFFSET_MASK, ZERO, ZSTD,
+};
 use crate::{BLOCK_BYTES, BackupError, BackupKey, Directory, luks};
 
 /// The header, its extensions and the backing file's name fit in this many bytes.
@@ -24,6 +28,7 @@ pub(crate) enum Cluster {
     Zeroes,
     /// Data, at this offset in the file.
     Data(u64),
+    Compressed(Frame),
 }
 
 pub(crate) struct LayerReader {
@@ -33,6 +38,7 @@ pub(crate) struct LayerReader {
     /// Empty unless the file is encrypted.
     pub(crate) luks_header: Bytes,
     cipher: Option<luks::Cipher>,
+    is_zstd: bool,
     l1: Bytes,
 }
 
@@ -68,7 +74,11 @@ impl LayerReader {
         if version != 3 || cluster_bits != CLUSTER_BITS || ![0, LUKS_METHOD].contains(&encryption) {
             return Err(converted("its version, cluster size or encryption differs"));
         }
-        if u64_at(72) & !DIRTY != 0 {
+        let features = u64_at(72) & !DIRTY;
+        let is_zstd = features == COMPRESSION_FEATURE
+            && encryption == 0
+            && head.get(COMPRESSION_TYPE_AT) == Some(&ZSTD);
+        if features != 0 && !is_zstd {
             return Err(converted("it uses additional qcow2 features"));
         }
         let backing = match (usize::try_from(u64_at(8)), u32_at(16) as usize) {
@@ -91,6 +101,7 @@ impl LayerReader {
             backing,
             luks_header: Bytes::new(),
             cipher: None,
+            is_zstd,
             l1: Bytes::new(),
         };
         reader.l1 = reader.read(directory, u64_at(40), tables * 8).await?;
@@ -142,6 +153,30 @@ impl LayerReader {
         }
     }
 
+    /// Reads and decompresses whole blocks, whose frames follow each other in the file.
+    pub(crate) async fn read_frames(
+        &self,
+        directory: &dyn Directory,
+        frames: &[Frame],
+    ) -> Result<Vec<u8>, BackupError> {
+        let start = frames.first().map_or(0, |frame| frame.start());
+        let end = frames.last().map_or(0, |frame| frame.end());
+        // QEMU may end a file before the end of its last frame's sector.
+        let stored = read(directory, &self.file, start, (end - start) as u32).await?;
+        let mut data = Vec::with_capacity(frames.len() * BLOCK_BYTES as usize);
+        for frame in frames {
+            let until = stored.len().min((frame.end() - start) as usize);
+            let block = stored.get((frame.start() - start) as usize..until);
+            let invalid = || BackupError::damaged(&self.file, "a compressed block is invalid");
+            data.extend(
+                block
+                    .and_then(compression::decompress)
+                    .ok_or_else(invalid)?,
+            );
+        }
+        Ok(data)
+    }
+
     /// Reads one L2 table. The result is empty if the file defines no block in its range.
     pub(crate) async fn table(
         &self,
@@ -155,6 +190,9 @@ impl LayerReader {
         let table = self.read(directory, offset, BLOCK_BYTES).await?;
         let entries = table.chunks_exact(8).map(|mut entry| entry.get_u64());
         let cluster = |entry: u64| match entry & OFFSET_MASK {
+            _ if entry & COMPRESSED != 0 && self.is_zstd => {
+                Ok(Cluster::Compressed(Frame::of_entry(entry)))
+            }
             _ if entry & COMPRESSED != 0 => Err(BackupError::Converted {
                 file: self.file.clone(),
                 feature: "it is compressed",

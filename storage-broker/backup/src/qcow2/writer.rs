@@ -4,8 +4,10 @@ use std::io;
 
 use bytes::{BufMut, Bytes};
 
+use super::compression::Packer;
 use super::{
-    CLUSTER_BITS, COPIED, Checksum, L2_ENTRIES, LUKS_AT, LUKS_EXTENSION, LUKS_METHOD, MAGIC, ZERO,
+    CLUSTER_BITS, COMPRESSION_FEATURE, COPIED, Checksum, L2_ENTRIES, LUKS_AT, LUKS_EXTENSION,
+    LUKS_METHOD, MAGIC, ZERO, ZSTD,
 };
 use crate::{BLOCK_BYTES, BackupError, BackupKey, Extent, luks};
 
@@ -32,6 +34,7 @@ pub(crate) struct LayerWriter {
     copied_bytes: u64,
     checksum: Checksum,
     cipher: Option<luks::Cipher>,
+    packer: Option<Packer>,
     writes: Vec<(u64, Bytes)>,
 }
 
@@ -60,6 +63,7 @@ impl LayerWriter {
             copied_bytes: 0,
             checksum: Checksum::default(),
             cipher: None,
+            packer: None,
             writes: Vec::new(),
         }
     }
@@ -69,6 +73,12 @@ impl LayerWriter {
         let (header, cipher) = luks::create(key)?;
         (self.checksum, self.cipher) = (Checksum::new(&header), Some(cipher));
         self.append(header.into());
+        Ok(())
+    }
+
+    /// Makes a new file a compressed one. It must not be encrypted, because qcow2 does not encrypt compressed clusters.
+    pub(crate) fn compress(&mut self) -> io::Result<()> {
+        self.packer = Some(Packer::new()?);
         Ok(())
     }
 
@@ -88,6 +98,11 @@ impl LayerWriter {
         let first = offset / BLOCK_BYTES;
         if data.is_empty() && self.backing.is_some() {
             (first..end.div_ceil(BLOCK_BYTES)).for_each(|block| self.add_zeroes(block));
+        }
+        if self.packer.is_some() {
+            let added = self.add_compressed(first, data);
+            added.map_err(BackupError::io("compress", "a block"))?;
+            return Ok(std::mem::take(&mut self.writes));
         }
         // Consecutive blocks with data become one write, without a copy.
         let mut run_start = 0;
@@ -110,6 +125,26 @@ impl LayerWriter {
         }
         self.append_data(offset + run_start as u64, data.slice(run_start..));
         Ok(std::mem::take(&mut self.writes))
+    }
+
+    fn add_compressed(&mut self, first: u64, data: &[u8]) -> io::Result<()> {
+        for (contents, block) in data.chunks(BLOCK).zip(first..) {
+            if contents == &ZEROES[..contents.len()] {
+                self.add_zeroes(block);
+                continue;
+            }
+            self.select_table(block);
+            if let Some(packer) = &mut self.packer {
+                let entry = packer.add(self.file_bytes, contents)?;
+                self.set(block, entry);
+            }
+            self.checksum.add(block, contents);
+            self.copied_bytes += contents.len() as u64;
+        }
+        if let Some(frames) = self.packer.as_mut().map(Packer::take_whole_clusters) {
+            self.append(frames);
+        }
+        Ok(())
     }
 
     /// Appends the blocks that begin at a disk offset. qcow2 numbers the encrypted sectors by their place in the file.
@@ -148,6 +183,9 @@ impl LayerWriter {
     }
 
     fn close_table(&mut self) {
+        if let Some(frames) = self.packer.as_mut().map(Packer::take_all) {
+            self.append(frames);
+        }
         if let Some((index, entries)) = self.l2.take() {
             self.l1[index] = self.append(table(&entries)) | COPIED;
         }
@@ -181,7 +219,7 @@ impl LayerWriter {
         }
     }
 
-    /// Gives every cluster, including those of these tables, a reference count of 1. Returns the table's offset and clusters.
+    /// Gives every cluster, including those of these tables, its reference count. Returns the table's offset and clusters.
     fn append_refcounts(&mut self) -> (u64, u32) {
         let used = self.file_bytes / BLOCK_BYTES;
         let total = |blocks: u64| used + blocks + blocks.div_ceil(L2_ENTRIES);
@@ -190,11 +228,17 @@ impl LayerWriter {
             blocks += 1;
         }
         let ones = Bytes::from([0, 1].repeat(REFCOUNTS_PER_BLOCK as usize));
-        let counted = |index: u64| {
-            let left = total(blocks) - index * REFCOUNTS_PER_BLOCK;
-            ones.slice(..2 * left.min(REFCOUNTS_PER_BLOCK) as usize)
-        };
-        let offsets: Vec<u64> = (0..blocks).map(|it| self.append(counted(it))).collect();
+        let mut offsets = Vec::new();
+        for first in (0..blocks).map(|index| index * REFCOUNTS_PER_BLOCK) {
+            let end = total(blocks).min(first + REFCOUNTS_PER_BLOCK);
+            let counts: Bytes = match &self.packer {
+                None => ones.slice(..2 * (end - first) as usize),
+                Some(packer) => (first..end)
+                    .flat_map(|it| [0, packer.references(it)])
+                    .collect(),
+            };
+            offsets.push(self.append(counts));
+        }
         let clusters = blocks.div_ceil(L2_ENTRIES) as u32;
         (self.append(table(&offsets)), clusters)
     }
@@ -213,9 +257,17 @@ impl LayerWriter {
         header.put_u64(l1_offset);
         header.put_u64(refcount_offset);
         header.put_u32(refcount_clusters);
-        header.put_bytes(0, 4 + 8 + 3 * 8); // no internal snapshots, no feature bits
+        header.put_bytes(0, 4 + 8); // no internal snapshots
+        header.put_u64(self.packer.as_ref().map_or(0, |_| COMPRESSION_FEATURE));
+        header.put_bytes(0, 2 * 8); // no other feature bits
         header.put_u32(4); // log2 of the reference count's width
-        header.put_u32(HEADER_BYTES);
+        if self.packer.is_some() {
+            header.put_u32(HEADER_BYTES + 8);
+            header.put_u8(ZSTD);
+            header.put_bytes(0, 7);
+        } else {
+            header.put_u32(HEADER_BYTES);
+        }
         if self.cipher.is_some() {
             header.put_u32(LUKS_EXTENSION);
             header.put_u32(16);

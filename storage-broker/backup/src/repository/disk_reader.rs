@@ -80,6 +80,11 @@ impl DiskReader {
             match table.get((block % L2_ENTRIES) as usize) {
                 None | Some(Cluster::Absent) => continue,
                 Some(Cluster::Zeroes) => {}
+                Some(&Cluster::Compressed(frame)) => {
+                    data = layer
+                        .read_frames(&*self.repository.directory, &[frame])
+                        .await?;
+                }
                 Some(&Cluster::Data(place)) => {
                     let length = length.min(layer.size_bytes - start);
                     let stored = layer.read(&*self.repository.directory, place, length);

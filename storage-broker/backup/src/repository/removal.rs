@@ -24,7 +24,7 @@ fn deleted_marker(backup: &str) -> String {
 }
 
 /// Whether a file was written for the backup with that name.
-fn is_file_of(backup: &str, file: &str) -> bool {
+pub(super) fn is_file_of(backup: &str, file: &str) -> bool {
     let number = file.strip_prefix(backup).and_then(|it| {
         let it = it.strip_prefix("-disk")?;
         it.strip_suffix(".qcow2")
@@ -98,12 +98,20 @@ impl Repository {
         let mut expired: Vec<&Manifest> = expired.map(|(backup, _)| backup).collect();
         expired.sort_by_key(|backup| backup.disks.iter().map(|disk| disk.bases.len()).max());
         let mut removed = Vec::new();
+        let has_trash = !listing.trashed().is_empty();
         for backup in expired.into_iter().rev() {
             let name = &backup.name;
-            self.write_small(&incomplete_marker(name), Bytes::new())
-                .await?;
-            self.remove(&format!("{name}.json")).await?;
-            self.clean_up(name).await?;
+            if let Some(now_ms) = self.trashes_at_ms {
+                self.move_to_trash(name, now_ms).await?;
+            } else if has_trash {
+                // The verdicts do not consider the backups in the trash, which may be based on this one.
+                self.remove_manifest(name, &format!("{name}.json")).await?;
+            } else {
+                self.write_small(&incomplete_marker(name), Bytes::new())
+                    .await?;
+                self.remove(&format!("{name}.json")).await?;
+                self.clean_up(name).await?;
+            }
             removed.push(name.clone());
         }
         self.remove_deleted(vm).await?;
@@ -121,13 +129,16 @@ impl Repository {
         let listing = self.list(Some(vm)).await?;
         if listing.contains(name) {
             listing.check_deletable(name)?;
-            self.write_small(&deleted_marker(name), Bytes::new())
-                .await?;
-            self.remove(&format!("{name}.json")).await?;
+            match self.trashes_at_ms {
+                Some(now_ms) => self.move_to_trash(name, now_ms).await?,
+                None => self.remove_manifest(name, &format!("{name}.json")).await?,
+            }
         }
         self.remove_deleted(vm).await?;
         let left = self.files().await?;
-        Ok(if left.sizes.contains_key(&deleted_marker(name)) {
+        Ok(if left.is_trashed(name) {
+            "moved to the trash"
+        } else if left.sizes.contains_key(&deleted_marker(name)) {
             "deleted; its files stay until no other backup needs them"
         } else {
             "deleted with its files"
@@ -142,7 +153,7 @@ impl Repository {
             Ok(manifest) => self.remove_unused(&files, name, &[manifest]).await?,
             Err(error @ BackupError::Io { .. }) => return Err(error),
             Err(BackupError::NotFound { .. })
-                if !files.sizes.contains_key(&deleted_marker(name)) =>
+                if !files.sizes.contains_key(&deleted_marker(name)) && !files.is_trashed(name) =>
             {
                 self.remove_unused(&files, name, &[]).await?
             }
@@ -163,8 +174,15 @@ impl Repository {
         Ok(())
     }
 
+    /// Removes a backup's manifest, and leaves its files to [`Repository::remove_deleted`].
+    pub(super) async fn remove_manifest(&self, name: &str, file: &str) -> Result<()> {
+        self.write_small(&deleted_marker(name), Bytes::new())
+            .await?;
+        self.remove(file).await
+    }
+
     /// Removes the files of deleted backups that no backup needs any longer.
-    async fn remove_deleted(&self, vm: &str) -> Result<()> {
+    pub(super) async fn remove_deleted(&self, vm: &str) -> Result<()> {
         if self.files().await?.marked(vm, ".deleted").is_empty() {
             return Ok(());
         }
@@ -172,8 +190,10 @@ impl Repository {
         if !listing.unreadable.is_empty() {
             return Ok(());
         }
+        let mut users = self.list_trash().await?.backups;
+        users.extend_from_slice(&listing.backups);
         for name in listing.marked(vm, ".deleted") {
-            if self.remove_unused(&listing, name, &listing.backups).await? {
+            if !listing.is_trashed(name) && self.remove_unused(&listing, name, &users).await? {
                 self.remove(&deleted_marker(name)).await?;
             }
         }
