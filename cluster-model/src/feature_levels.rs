@@ -277,6 +277,12 @@ pub const DAILY_VERBS: u32 = 2;
 /// The test guest starts on a disk with other data only by permission ([`crate::VmSpec::overwrite_disks`]).
 pub const BLANK_TEST_DISKS: u32 = 5;
 
+/// The backups on a volume have a trash, and a record of the key that they require.
+pub(crate) const BACKUP_REPOSITORIES: u32 = 5;
+
+/// The log records each VM's last backups, and schedules have [options](crate::operations::ScheduleOptions).
+pub(crate) const BACKUP_COVERAGE: u32 = 5;
+
 /// A node can refuse further VMs without a drain.
 pub(crate) const CORDONS: u32 = 5;
 

@@ -11,6 +11,7 @@
 //! the entry that ends it either hands them over or deletes them.
 
 pub mod control;
+pub mod coverage;
 pub mod health;
 mod scheduled_snapshots;
 mod verification;
@@ -22,5 +23,6 @@ pub use crate::replicated::state::operations::{
     TRACKERS_MAX, TargetFile, Task, Verification,
 };
 pub use crate::replicated::state::operations::{
-    ImageSource, SnapshotSchedule, SnapshotScheduleSpec,
+    CopyOptions, ImageSource, ScheduleOptions, SnapshotSchedule, SnapshotScheduleSpec, TimeZone,
+    TrashAction,
 };

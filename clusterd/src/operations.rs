@@ -5,11 +5,13 @@
 mod attempt;
 mod backed_disks;
 mod backup;
+mod bandwidth;
 mod broker_copy;
 mod fault;
 mod fill;
 mod image;
 pub(crate) mod inspection;
+pub(crate) mod key_record;
 pub(crate) mod keys;
 pub(crate) mod repository;
 pub(crate) mod snapshot_reader;
@@ -17,6 +19,7 @@ pub(crate) mod source;
 mod space;
 pub(crate) mod stream;
 mod target;
+pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -172,6 +175,9 @@ async fn perform(attempt: &Attempt, describe: Describe) -> Result<Report, Fault>
         Task::DeleteBackup { volume, backup, .. } => {
             backup::delete(attempt, *volume, backup).await.map(finished)
         }
+        Task::BackupTrash { volume, action, .. } => backup::change_trash(attempt, *volume, action)
+            .await
+            .map(finished),
         Task::Fill { vm } => backed_disks::fill(attempt, *vm).await,
         // The client or the leader ends these.
         Task::Backup { to: None, .. }

@@ -236,6 +236,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".baton.admin.v1.ClusterStatusReply.silences",
         "#[serde(default)]",
     );
+    // The JSON of earlier releases lacks some of their fields.
+    for message in [
+        "ScheduleSpec",
+        "ScheduleView",
+        "ScheduleListReply",
+        "ScheduleSetRequest",
+        "VmBackupListRequest",
+        "VmBackupView",
+    ] {
+        config =
+            config.message_attribute(format!(".baton.admin.v1.{message}"), "#[serde(default)]");
+    }
     for message in WRITTEN {
         config = config.message_attribute(
             format!(".baton.admin.v1.{message}"),

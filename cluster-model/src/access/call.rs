@@ -115,6 +115,8 @@ calls! {
     VmBackupVerify:  Operator, Cluster, Changes;
     VmBackupPrune:   Operator, Cluster, Changes;
     VmBackupDelete:  Operator, Cluster, Changes;
+    VmBackupUndelete: Operator, Cluster, Changes;
+    VmBackupPurge:   Admin,    Cluster, Changes;
     BackupFilesOpen: Operator, Machine, Reads;
     BackupFilesList: Operator, Machine, Reads;
     BackupFilesRead: Operator, Machine, Reads;

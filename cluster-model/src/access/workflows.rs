@@ -6,7 +6,7 @@ use crate::ids::NodeId;
 use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::state::ClusterState;
-use crate::replicated::state::operations::{Repository, Task};
+use crate::replicated::state::operations::{Repository, Task, TrashAction};
 
 impl Task {
     fn call(&self) -> Call {
@@ -18,6 +18,10 @@ impl Task {
             Task::Verify { .. } => Call::VmBackupVerify,
             Task::Prune { .. } => Call::VmBackupPrune,
             Task::DeleteBackup { .. } => Call::VmBackupDelete,
+            Task::BackupTrash { action, .. } => match action {
+                TrashAction::Undelete(_) => Call::VmBackupUndelete,
+                TrashAction::Purge(_) | TrashAction::Expire => Call::VmBackupPurge,
+            },
             Task::ImportImage { .. } => Call::ImageImport,
             Task::CreateImage { .. } if self.is_download() => Call::ImageDownload,
             Task::CreateImage { .. } if self.moved_image().is_some() => Call::ImageMove,
@@ -86,12 +90,17 @@ impl KeyCommand {
 }
 
 impl OperationCommand {
-    /// Whether this is a report about an operation that is assigned to `node`, or a schedule that it inspects.
+    /// Whether this is a report about an operation that is assigned to `node`, or about backups that it inspects.
     pub(crate) fn is_report_from(&self, state: &ClusterState, node: NodeId) -> bool {
         match self {
             OperationCommand::Report { id, .. } => {
                 let operation = state.operations.records.get(id);
                 operation.is_some_and(|operation| operation.runner == Some(node))
+            }
+            OperationCommand::Start { task, .. } => {
+                task.expires_trash_of()
+                    .and_then(|it| state.backup_inspector(it))
+                    == Some(node)
             }
             OperationCommand::BackupLost { name, .. } => {
                 let schedule = state.operations.schedules.get(name);
@@ -106,7 +115,9 @@ impl OperationCommand {
         match self {
             OperationCommand::Start { task, .. } => Some(task.call()),
             OperationCommand::Cancel { .. } => Some(Call::OperationCancel),
-            OperationCommand::SetSchedule { .. } => Some(Call::ScheduleSet),
+            OperationCommand::SetSchedule { .. } | OperationCommand::UpdateSchedule { .. } => {
+                Some(Call::ScheduleSet)
+            }
             OperationCommand::SetSnapshotSchedule { .. } => Some(Call::SnapshotScheduleSet),
             OperationCommand::RunSnapshotSchedule { .. }
             | OperationCommand::ExpireSnapshot { .. } => None,

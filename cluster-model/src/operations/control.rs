@@ -392,6 +392,7 @@ impl ControlPass<'_> {
             }
             | Task::Prune { volume, .. }
             | Task::DeleteBackup { volume, .. }
+            | Task::BackupTrash { volume, .. }
             | Task::ImportImage { volume, .. }
             | Task::CreateImage { volume, .. }
             | Task::MoveDisks { to: volume, .. } => vec![*volume],

@@ -10,6 +10,7 @@ pub(super) mod settings;
 pub(super) mod upgrade;
 
 use cluster_model::cluster::alert::AlertDescription;
+use cluster_model::operations::coverage::vms_without_backup;
 use cluster_model::scheduling::admission;
 use cluster_model::{Liveness, MigrationState, NodeId, NodeRole};
 use proto::admin::{
@@ -178,7 +179,10 @@ impl AdminService {
                 ends_at_ms,
             })
             .collect();
+        let mut uncovered = vms_without_backup(&state, self.backend.wall_ms());
+        uncovered.retain(|vm| principal.sees(vm));
         Ok(ClusterStatusReply {
+            vms_without_backup: Some(count(uncovered.len())),
             silences,
             shutdown_vms_left: (state.scheduling.shutdown.as_ref()).map(|_| count(owned().count())),
             cluster_id: cluster.id,

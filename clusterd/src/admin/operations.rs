@@ -4,10 +4,12 @@ mod apply;
 mod backup_access;
 mod backup_files;
 mod backup_keys;
+mod backup_trash;
 mod backups;
 mod copies;
 mod disks;
 mod restores;
+mod schedule_options;
 mod schedules;
 mod snapshot_schedules;
 pub(super) mod status;
@@ -37,6 +39,7 @@ use crate::member::{Member, NodeHandle};
 pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     node.spawn(crate::operations::run(node.clone(), describe));
     node.spawn(crate::operations::inspection::run(node.clone()));
+    node.spawn(crate::operations::upkeep::run(node.clone()));
     node.spawn(super::access::directory::recheck::run(node.clone()));
     let operations = OperationsService {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
@@ -97,10 +100,13 @@ impl OperationsService {
         Ok(self.node.member().ok_or(BackendError::NoCluster)?)
     }
 
-    fn client_of(&self, node: NodeId) -> Result<OperationsClient<Channel>, Status> {
+    fn channel_to(&self, node: NodeId) -> Result<Channel, Status> {
         let channel = self.node.node_channel(node);
-        let channel = channel.map_err(|error| BackendError::Failed(error.to_string()))?;
-        Ok(OperationsClient::new(channel))
+        Ok(channel.map_err(|error| BackendError::Failed(error.to_string()))?)
+    }
+
+    fn client_of(&self, node: NodeId) -> Result<OperationsClient<Channel>, Status> {
+        self.channel_to(node).map(OperationsClient::new)
     }
 
     fn record(&self, id: OperationId) -> Result<Arc<Operation>, Status> {
@@ -175,6 +181,8 @@ grpc_service! {
         vm_backup_verify(VmBackupVerifyRequest) -> OperationView;
         vm_backup_prune(VmBackupPruneRequest) -> OperationView;
         vm_backup_delete(VmBackupDeleteRequest) -> OperationView;
+        vm_backup_undelete(VmBackupUndeleteRequest) -> OperationView;
+        vm_backup_purge(VmBackupPurgeRequest) -> OperationView;
         image_import(ImageImportRequest) -> OperationView;
         validation_start(ValidationStartRequest) -> OperationView;
         schedule_set(ScheduleSetRequest) -> Done;

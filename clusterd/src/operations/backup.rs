@@ -1,12 +1,15 @@
 //! Creates, verifies, prunes and deletes VM backups on a volume.
 
-use cluster_model::operations::{BackedUpDisk, Report, Repository, Retention, Task, health};
+use cluster_model::operations::{
+    BackedUpDisk, Report, Repository, Retention, Task, TrashAction, health,
+};
 use cluster_model::{Name, SnapshotId, VolumeId, counted};
 use host_util::failpoint;
 use tokio::sync::mpsc;
 use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
 
 use super::attempt::files_of;
+use super::bandwidth::Pacer;
 use super::{Attempt, Describe, Fault, keys, repository, source, stream};
 
 /// Extents that wait for slow storage.
@@ -14,7 +17,10 @@ const QUEUED_MAX: usize = 4;
 
 fn repository_on(attempt: &Attempt, volume: VolumeId) -> Result<vm_backup::Repository, Fault> {
     let files = files_of(&attempt.member, volume)?;
-    Ok(repository::of_vm(files, attempt.operation.subject.as_str()))
+    let state = attempt.member.state();
+    let has_trash = state.has_repository_records() && state.settings.trash_retention_s > 0;
+    let repository = repository::of_vm(files, attempt.operation.subject.as_str());
+    Ok(repository.with_trash(has_trash.then(|| attempt.node.clock().wall_ms())))
 }
 
 pub(super) async fn create(
@@ -29,10 +35,15 @@ pub(super) async fn create(
     let (vm, snapshot) = vm.zip(snapshot).ok_or_else(Fault::superseded)?;
     let (repository, name) = (repository_on(attempt, volume)?, operation.backup_name());
     let repository = repository.with_key(keys::of_volume(&attempt.member, volume).await?);
+    let repository = repository.with_compression(operation.copy.compress);
     let trackers = state.earlier_trackers(&operation);
     let tracker_names: Vec<String> = trackers.iter().map(|it| it.name.to_string()).collect();
     let place = |disk: &cluster_model::Disk| {
-        let from = format!("{}:{}", state.volume_label(disk.volume), disk.path);
+        let from = if operation.copy.excluded_disks.contains(&(vm.id, disk.id)) {
+            DiskBackup::EXCLUDED.to_owned()
+        } else {
+            format!("{}:{}", state.volume_label(disk.volume), disk.path)
+        };
         (from, disk.size_bytes)
     };
     let places: Vec<_> = vm.disks.iter().map(place).collect();
@@ -113,10 +124,15 @@ async fn copy(
     since: Option<SnapshotId>,
     before_bytes: u64,
 ) -> Result<DiskBackup, Fault> {
-    let mut source = source::open(attempt, number, since, 0);
     let (send, extents) = mpsc::channel(QUEUED_MAX);
     let feed = async move {
+        if plan.from == DiskBackup::EXCLUDED {
+            return Ok(());
+        }
+        let mut source = source::open(attempt, number, since, 0);
+        let mut pacer = Pacer::new();
         while let Some(extent) = source.next().await? {
+            pacer.admit(attempt, extent.data.len()).await;
             attempt.set_progress(before_bytes + extent.offset + extent.length);
             stream::send(&send, extent).await?;
         }
@@ -219,6 +235,31 @@ pub(super) async fn delete(
     let obstacle = repository.list(Some(vm)).await?.check_manifests().err();
     report_pruned(attempt, obstacle.map(|error| error.to_string())).await?;
     Ok(summary.to_owned())
+}
+
+pub(super) async fn change_trash(
+    attempt: &Attempt,
+    volume: VolumeId,
+    action: &TrashAction,
+) -> Result<String, Fault> {
+    let repository = repository_on(attempt, volume)?;
+    let mut entries = repository.trash().await?;
+    let period_s = attempt.member.state().settings.trash_retention_s;
+    match action {
+        TrashAction::Undelete(backup) => {
+            repository.undelete(backup).await?;
+            return Ok("restored".into());
+        }
+        TrashAction::Purge(backups) => entries.retain(|it| backups.contains(&it.name)),
+        TrashAction::Expire => entries.retain(|it| it.age_s >= period_s),
+    }
+    repository
+        .purge(attempt.operation.subject.as_str(), &entries)
+        .await?;
+    Ok(format!(
+        "permanently deleted {}",
+        counted(entries.len(), "backup")
+    ))
 }
 
 async fn report_pruned(attempt: &Attempt, error: Option<String>) -> Result<(), Fault> {

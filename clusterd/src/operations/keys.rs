@@ -6,7 +6,7 @@ use cluster_model::VolumeId;
 use cluster_model::replicated::state::Account;
 use vm_backup::{BackupKey, KeyError, Manifest};
 
-use super::Fault;
+use super::{Fault, key_record};
 use crate::member::Member;
 
 /// The time that this node is given to [fetch](crate::host::accounts::fetch_keys) the key to a new secret.
@@ -37,12 +37,12 @@ async fn open(member: &Member, id: &str, secret: &Account) -> Result<BackupKey, 
     })
 }
 
-/// The key that encrypts new backups on a volume, if it has one.
+/// The key that encrypts new backups on a volume, if it has one. Fails if the volume requires another.
 pub(super) async fn of_volume(
     member: &Member,
     volume: VolumeId,
 ) -> Result<Option<BackupKey>, Fault> {
-    let state = member.state();
+    let state = key_record::reconcile(member, volume).await?;
     match state.operations.key_of_volume(volume) {
         Some((id, key)) => open(member, id, &key.secret).await.map(Some),
         None => Ok(None),

@@ -14,7 +14,7 @@ use crate::host::accounts;
 use crate::host::volume_files::{Chunks, VolumeFiles};
 use crate::member::Member;
 
-const ROOT: &str = ".baton-vm-backups";
+pub(super) const ROOT: &str = ".baton-vm-backups";
 
 /// A node that reaches the volume: this one if it does.
 pub(crate) fn node_reaching(state: &ClusterState, volume: &Volume, me: NodeId) -> Option<NodeId> {

@@ -88,6 +88,7 @@ const OPERATOR: &[&str] = &[
     "VmBackupVerify",
     "VmBackupPrune",
     "VmBackupDelete",
+    "VmBackupUndelete",
     "BackupFilesOpen",
     "BackupFilesList",
     "BackupFilesRead",
@@ -176,6 +177,7 @@ const ADMIN: &[&str] = &[
     "MailGet",
     "MailSet",
     "MailTest",
+    "VmBackupPurge",
     "BackupKeyAdd",
     "BackupKeyUse",
     "BackupKeyRemove",
@@ -288,6 +290,7 @@ fn scoped_token_reaches_only_tagged_vms() {
                     Call::VmBackupVerify,
                     Call::VmBackupPrune,
                     Call::VmBackupDelete,
+                    Call::VmBackupUndelete,
                     Call::VmMigrateRemote,
                 ]
                 .contains(&call);

@@ -242,7 +242,7 @@ fn of_schedules(state: &ClusterState) -> Vec<(&'static str, String)> {
         if let [first, others @ ..] = &schedule.absent(state)[..] {
             let vms = first_of(first, others.len());
             alerts.push(("scheduled-vm-absent", format!(
-                "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, define the whole schedule again without it (see: clusterctl backup schedule set --help), or remove the schedule (clusterctl backup schedule remove {name})"
+                "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, change the schedule's VMs (see: clusterctl backup schedule update --help), or remove the schedule (clusterctl backup schedule remove {name})"
             )));
         }
         let mut unverified = schedule.unverified(state);

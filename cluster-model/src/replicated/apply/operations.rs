@@ -4,6 +4,7 @@ mod fill;
 mod finish;
 mod images;
 mod keys;
+mod last_backups;
 mod schedules;
 mod snapshot_schedules;
 mod start;
@@ -83,7 +84,15 @@ impl ClusterState {
                 self.end_operation(entry, *id, Ending::Cancelled(reason));
             }
             OperationCommand::SetSchedule { name, spec } => {
-                self.set_schedule(entry, name, spec.as_ref())?;
+                self.set_schedule(entry, name, spec.as_ref(), Default::default())?;
+            }
+            OperationCommand::UpdateSchedule { name, spec } => {
+                let schedule = self.operations.schedules.get(name);
+                let followed = schedule
+                    .ok_or_else(|| unknown("schedule", name))?
+                    .followed
+                    .clone();
+                self.set_schedule(entry, name, Some(spec), followed)?;
             }
             OperationCommand::RunSchedule { name, vm } => self.run_schedule(entry, name, *vm)?,
             OperationCommand::RunVerification { name, vm } => {
@@ -294,6 +303,7 @@ impl ClusterState {
             | Task::Verify { .. }
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
+            | Task::BackupTrash { .. }
             | Task::Shutdown { .. }
             | Task::Fill { .. }
             | Task::Apply { .. } => {}
@@ -466,6 +476,7 @@ impl ClusterState {
         }
         self.leave_targets(entry, &operation, &operation.files, false);
         self.record_scheduled(&operation, (!succeeded).then_some(text.as_str()));
+        self.record_last_backup(&operation, &ending);
         self.record_verification(&operation, &ending, entry.at_ms);
         let wrote_backup = matches!(operation.task, Task::Backup { to: Some(_), .. });
         let at_ms = entry.at_ms;

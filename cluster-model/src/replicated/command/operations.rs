@@ -29,6 +29,8 @@ pub enum OperationCommand {
         /// `None` removes it.
         spec: Option<ScheduleSpec>,
     },
+    /// A user changes a backup schedule, which keeps waiting for its absent VMs.
+    UpdateSchedule { name: Name, spec: ScheduleSpec },
     /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
     RunSchedule { name: Name, vm: VmId },
     /// The leader starts a scheduled verification of a VM's backups.
@@ -163,6 +165,7 @@ impl OperationCommand {
                 }
                 Task::Verify { vm, .. }
                 | Task::Prune { vm, .. }
+                | Task::BackupTrash { vm, .. }
                 | Task::DeleteBackup { vm, .. } => format!("vm/{vm}"),
                 Task::Clone { source: vm, .. }
                 | Task::Backup { vm, .. }
@@ -171,6 +174,7 @@ impl OperationCommand {
                 | Task::Shutdown { vm, .. } => format!("vm/{}", state.vm_label(*vm)),
             },
             OperationCommand::SetSchedule { name, .. }
+            | OperationCommand::UpdateSchedule { name, .. }
             | OperationCommand::BackupLost { name, .. }
             | OperationCommand::RunVerification { name, .. }
             | OperationCommand::RunSchedule { name, .. } => format!("schedule/{name}"),

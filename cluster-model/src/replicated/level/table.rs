@@ -114,7 +114,7 @@ macro_rules! scalars {
 }
 
 scalars! {
-    bool, u8, u16, u32, u64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
+    bool, u8, u16, u32, u64, i64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
     DiskId, MigrationId, NodeId, OperationId, RequestId, SnapshotId, VmId, VolumeId,
     CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet, Wwid, Wwn,
 }

@@ -11,7 +11,9 @@ use crate::replicated::state::migration_summary::{MigrationSummary, Part, Round}
 use crate::replicated::state::operations::{
     BackedUpDisk, Ending, Failure, NewVm, Repository, RestoreOptions, Retention, ScheduleSpec, Task,
 };
-use crate::replicated::state::operations::{ImageSource, SnapshotScheduleSpec};
+use crate::replicated::state::operations::{
+    CopyOptions, ImageSource, ScheduleOptions, SnapshotScheduleSpec, TimeZone, TrashAction,
+};
 use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, PeerNode, Target, VolumeOwner,
 };
@@ -22,6 +24,7 @@ levels! {
         Start { task, client_key, resume } = OPERATIONS,
         Cancel { id } = OPERATIONS,
         SetSchedule { name, spec } = OPERATIONS,
+        UpdateSchedule { name, spec } = BACKUP_COVERAGE,
         RunSchedule { name, vm } = OPERATIONS,
         SetSnapshotSchedule { name, spec } = TEMPLATES,
         RunSnapshotSchedule { name, vm } = TEMPLATES,
@@ -132,12 +135,22 @@ levels! {
         Apply { existing, target, sizes } = OPERATIONS,
         Validate { target, client_timeout_s } = VALIDATION,
         DeleteBackup { vm, volume, backup } = BACKUP_HEALTH,
+        BackupTrash { vm, volume, action } = BACKUP_REPOSITORIES,
         ImportVm { target } = VM_IMPORTS,
         Fill { vm } = BACKED_DISKS,
     }
     struct ScheduleSpec = OPERATIONS {
         vms, tags, volume, every_s, offset_s, retention,
         verify_every_s = SCHEDULED_VERIFICATION,
+        options = BACKUP_COVERAGE,
+    }
+    struct ScheduleOptions = BACKUP_COVERAGE { all_vms, time_zone, copy }
+    struct CopyOptions = BACKUP_COVERAGE { excluded_disks, bandwidth_max_bytes_s, compress }
+    struct TimeZone = BACKUP_COVERAGE { name, offsets }
+    enum TrashAction {
+        Undelete(backup) = BACKUP_REPOSITORIES,
+        Purge(backups) = BACKUP_REPOSITORIES,
+        Expire = BACKUP_REPOSITORIES,
     }
     struct SnapshotScheduleSpec = TEMPLATES { vms, tags, every_s, offset_s, retention }
     enum ImageSource { Disk { vm, snapshot, disk } = TEMPLATES, Url { url, checksum } = TEMPLATES, Moved = FILE_RECORDS }

@@ -4,9 +4,11 @@ mod calendar;
 mod image_source;
 mod keys;
 mod record;
+mod repositories;
 mod schedule;
 mod snapshot_schedule;
 mod task;
+mod time_zone;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +22,15 @@ pub use self::record::{
     BackedUpDisk, ENDED_MAX, Ending, Failure, OPEN_MAX, Operation, SourceFiles, TRACKERS_MAX,
     TargetFile,
 };
-pub use self::schedule::{Retention, Schedule, ScheduleRun, ScheduleSpec};
+pub use self::repositories::LastBackup;
+pub use self::schedule::{
+    CopyOptions, Retention, Schedule, ScheduleOptions, ScheduleRun, ScheduleSpec,
+};
 pub use self::snapshot_schedule::{SnapshotSchedule, SnapshotScheduleSpec};
-pub use self::task::{NewVm, Repository, RestoreOptions, Task};
+pub use self::task::{NewVm, Repository, RestoreOptions, Task, TrashAction};
+pub use self::time_zone::TimeZone;
 pub use self::verification::Verification;
+use super::qemu_config::is_default;
 use super::{ClusterState, Snapshot, SnapshotKind, Vm};
 use crate::ids::{Name, OperationId, VmId, VolumeId};
 
@@ -40,6 +47,9 @@ pub struct Operations {
     /// The keys of encrypted backups, by ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keys: BTreeMap<String, StoredKey>,
+    /// The last backup of each VM on each volume, until it is deleted or found to be damaged.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_backups: Arc<BTreeMap<VmId, Vec<LastBackup>>>,
 }
 
 impl ClusterState {
@@ -65,7 +75,9 @@ impl ClusterState {
     pub(crate) fn backup_writer(&self, vm: &Name, volume: VolumeId) -> Option<OperationId> {
         let writes = |operation: &&Operation| match &operation.task {
             Task::Backup { to, .. } => *to == Some(volume),
-            Task::Prune { volume: on, .. } | Task::DeleteBackup { volume: on, .. } => *on == volume,
+            Task::Prune { volume: on, .. }
+            | Task::DeleteBackup { volume: on, .. }
+            | Task::BackupTrash { volume: on, .. } => *on == volume,
             _ => false,
         };
         let mut writers = self.open_operations().filter(writes);

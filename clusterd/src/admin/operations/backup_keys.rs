@@ -3,6 +3,7 @@
 use cluster_model::ClusterState;
 use cluster_model::operations::{KeyCommand, OperationCommand};
 use cluster_model::replicated::state::{Account, SignInMethod};
+use proto::admin::backup_keys_client::BackupKeysClient;
 use proto::admin::backup_keys_server::{BackupKeys, BackupKeysServer};
 use proto::admin::{
     BackupKeyAddRequest, BackupKeyListReply, BackupKeyListRequest, BackupKeyRemoveRequest,
@@ -11,13 +12,14 @@ use proto::admin::{
 use tonic::{Code, Status};
 use vm_backup::BackupKey;
 
-use super::OperationsService;
 use super::backup_access::parse_key;
+use super::{OperationsService, forwarded};
 use crate::admin::Principal;
 use crate::admin::error::{invalid, not_found, status};
 use crate::admin::pipeline::grpc_service;
 use crate::admin::service::{AdminService, parse_change, volume_named};
 use crate::host::accounts;
+use crate::operations::{key_record, repository};
 
 const ID_DIGITS: usize = 16;
 
@@ -120,11 +122,30 @@ impl BackupKeysService {
         request: BackupKeyUseRequest,
     ) -> Result<Done, Status> {
         let id = Some(request.id.trim()).filter(|id| !id.eq_ignore_ascii_case("none"));
+        let (member, state) = (self.operations.member()?, self.admin.cluster_state()?);
+        let volume = volume_named(&state, &request.volume)?;
         let command = KeyCommand::Use {
-            volume: volume_named(&*self.admin.cluster_state()?, &request.volume)?.id,
+            volume: volume.id,
             id: id.map(parse_id).transpose()?,
         };
-        self.change_keys(principal, request.change, command).await
+        if state.is_borrowed(volume.id) {
+            return self.change_keys(principal, request.change, command).await;
+        }
+        let writer = repository::node_reaching(&state, volume, member.me.node);
+        if let Some(node) = writer.filter(|node| *node != member.me.node) {
+            let mut client = BackupKeysClient::new(self.operations.channel_to(node)?);
+            let reply = client.backup_key_use(forwarded(principal, request)).await?;
+            return Ok(reply.into_inner());
+        }
+        let done = self.change_keys(principal, request.change, command).await?;
+        if let Err(fault) = key_record::store(&member, volume.id).await {
+            let message = format!(
+                "cannot record the selection on {}: {fault}; backups to it may fail until you repeat this request",
+                volume.name
+            );
+            return Err(status(Code::Unavailable, "E-STORAGE", message));
+        }
+        Ok(done)
     }
 
     async fn backup_key_remove(

@@ -10,6 +10,7 @@ use tonic::Status;
 use vm_backup::{BackupError, Listing};
 
 use super::backup_access::{BackupLocation, backup_status, may_see, parse_backup};
+use super::backup_trash::add_trash_times;
 use super::{OperationsService, forwarded};
 use crate::admin::Principal;
 use crate::admin::access::user_data;
@@ -53,6 +54,8 @@ fn views(
         problem: listing.problem(backup).unwrap_or_default(),
         warning: backup.warning(now_ms).unwrap_or_default().to_owned(),
         key_id: backup.key_id().unwrap_or_default().to_owned(),
+        excluded_disks: backup.excluded_disks(),
+        trashed: None,
         verdict: request
             .retention
             .map_or("", |_| verdict.as_str())
@@ -108,6 +111,9 @@ impl OperationsService {
         principal: &Principal,
         request: VmBackupListRequest,
     ) -> Result<VmBackupListReply, Status> {
+        if request.trashed && (!request.backup.is_empty() || request.retention.is_some()) {
+            return Err(invalid("`trashed` excludes `backup` and `retention`"));
+        }
         let files = match self.locate(principal, &request.from).await? {
             BackupLocation::Here(_, files) => *files,
             BackupLocation::Elsewhere(node) => {
@@ -133,9 +139,22 @@ impl OperationsService {
             vm => vec![name(vm)?.to_string()],
         };
         for vm in vms.into_iter().filter(|vm| *vm >= request.page) {
-            let listing = repository::of_vm(files.clone(), &vm).list(Some(&vm)).await;
+            let repository = repository::of_vm(files.clone(), &vm);
+            let listing = if request.trashed {
+                repository.list_trash().await
+            } else {
+                repository.list(Some(&vm)).await
+            };
             let listing = listing.map_err(backup_status)?;
-            let views = views(principal, &listing, &request, now_ms);
+            let mut views = views(principal, &listing, &request, now_ms);
+            if request.trashed && !views.is_empty() {
+                let entries = repository.trash().await.map_err(backup_status)?;
+                add_trash_times(
+                    &mut views,
+                    &entries,
+                    self.admin.state().settings.trash_retention_s,
+                );
+            }
             // The token of the next page is a VM's name, so it must be one whose backups the caller sees.
             if reply.backups.len() >= PAGE_MIN && !views.is_empty() {
                 reply.next_page = vm;

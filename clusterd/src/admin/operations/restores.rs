@@ -144,6 +144,12 @@ fn replacing_spec(
 ) -> Result<(VmSpec, Vec<String>), Status> {
     let (name, current, mut spec) = (&vm.name, spec_of(state, vm), saved_spec(manifest)?);
     let mut warnings = Vec::new();
+    if let Some(disk) = manifest.excluded_disks().first() {
+        return Err(invalid(format!(
+            "disk {disk} was excluded from {}, so a restore in place would erase it; restore the backup as a new VM",
+            manifest.name
+        )));
+    }
     if spec.uuid.is_some() && spec.uuid != Some(vm.uuid().to_string()) {
         let problem = format!("{} is the backup of another VM than {name}", manifest.name);
         if !is_named {
@@ -201,6 +207,11 @@ fn restored_spec(
 ) -> Result<(VmSpec, Vec<String>), Status> {
     let mut spec = saved_spec(manifest)?;
     let mut warnings = Vec::new();
+    for disk in manifest.excluded_disks() {
+        warnings.push(format!(
+            "disk {disk} was excluded from this backup, and is restored blank"
+        ));
+    }
     // The original may still run in another cluster on the same SAN.
     if spec.san.take().is_some_and(|san| san != Default::default()) {
         warnings.push(format!(

@@ -1,6 +1,6 @@
 //! Defines and lists backup schedules.
 
-use cluster_model::operations::{OperationCommand, Schedule, ScheduleSpec};
+use cluster_model::operations::{OperationCommand, Schedule, ScheduleSpec, coverage};
 use cluster_model::{ClusterState, Name, worded};
 use proto::admin as wire;
 use proto::admin::{
@@ -8,11 +8,14 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
-use super::OperationsService;
 use super::backups::retention;
+use super::{OperationsService, schedule_options};
 use crate::admin::error::status;
 use crate::admin::principal::{Principal, tags};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
+
+/// Keeps the reply small in a large cluster without backups.
+const UNCOVERED_VMS_MAX: usize = 1_000;
 
 fn parse(
     principal: &Principal,
@@ -24,6 +27,7 @@ fn parse(
         .iter()
         .map(|vm| Ok(vm_named(principal, state, vm)?.id));
     Ok(ScheduleSpec {
+        options: Box::new(schedule_options::parse(principal, state, &spec)?),
         vms: vms.collect::<Result<_, Status>>()?,
         tags: tags(&spec.tags)?,
         volume: volume_named(state, &spec.volume)?.id,
@@ -41,6 +45,7 @@ fn view(
     now_ms: u64,
 ) -> ScheduleView {
     let spec = &schedule.spec;
+    let (copy, zone) = (&spec.options.copy, spec.options.time_zone.as_ref());
     let overdue: Vec<_> = schedule.overdue(state, now_ms).map(|vm| vm.id).collect();
     let results = schedule
         .vms(state)
@@ -71,6 +76,11 @@ fn view(
             every_s: spec.every_s,
             offset_s: spec.offset_s,
             verify_every_s: spec.verify_every_s,
+            all_vms: spec.options.all_vms,
+            excluded_disks: schedule_options::excluded_disks(principal, state, copy),
+            time_zone: zone.map(|zone| zone.name.clone()).unwrap_or_default(),
+            bandwidth_max_bytes_s: copy.bandwidth_max_bytes_s,
+            compress: copy.compress,
             retention: Some(wire::Retention {
                 last: spec.retention.last,
                 daily: spec.retention.daily,
@@ -80,6 +90,10 @@ fn view(
         }),
         next_at_ms: schedule.next_after(now_ms),
         results: results.collect(),
+        warnings: match principal.narrowed_to() {
+            None => coverage::schedule_warnings(state, schedule),
+            Some(_) => Vec::new(),
+        },
         // The tags of an absent VM are unknown.
         absent_vms: match principal.narrowed_to() {
             None => schedule.absent(state),
@@ -106,7 +120,7 @@ impl OperationsService {
             return Err(status(Code::NotFound, "E-NOTFOUND", message));
         }
         let command = OperationCommand::SetSchedule {
-            name,
+            name: name.clone(),
             spec: request
                 .spec
                 .map(|spec| parse(principal, &state, spec))
@@ -121,8 +135,22 @@ impl OperationsService {
                 let command = self.admin.creation(&change, command)?;
                 self.admin.propose(&change, command).await?
             }
+            OperationCommand::SetSchedule {
+                name,
+                spec: Some(spec),
+            } if request.keep_absent_vms => {
+                self.propose(&change, OperationCommand::UpdateSchedule { name, spec })
+                    .await?
+            }
             command => self.propose(&change, command).await?,
         };
+        let state = self.admin.state();
+        if let Some(schedule) = state.operations.schedules.get(&name) {
+            let warnings = coverage::schedule_warnings(&state, schedule);
+            if !warnings.is_empty() {
+                principal.warning.get_or_init(|| warnings.join("; "));
+            }
+        }
         Ok(Done { log_index: index.0 })
     }
 
@@ -137,7 +165,11 @@ impl OperationsService {
             schedules.map(|(name, schedule)| view(principal, &state, (name, schedule), now_ms));
         let visible =
             views.filter(|it| principal.narrowed_to().is_none() || !it.results.is_empty());
+        let mut uncovered = coverage::vms_without_backup(&state, now_ms);
+        uncovered.retain(|vm| principal.sees(vm));
+        uncovered.truncate(UNCOVERED_VMS_MAX);
         Ok(ScheduleListReply {
+            vms_without_backup: uncovered.iter().map(|vm| vm.name.to_string()).collect(),
             schedules: visible.collect(),
         })
     }

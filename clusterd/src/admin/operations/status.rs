@@ -1,6 +1,8 @@
 //! Lists, watches and cancels operations. Migrations and drains appear among them.
 
-use cluster_model::operations::{Ending, Operation, OperationCommand, Repository, Task};
+use cluster_model::operations::{
+    Ending, Operation, OperationCommand, Repository, Task, TrashAction,
+};
 use cluster_model::{
     Call, CallerIdentity, ClusterState, Drain, Migration, MigrationState, OperationId, worded,
 };
@@ -73,6 +75,14 @@ fn description(state: &ClusterState, operation: &Operation) -> String {
         }
         Task::DeleteBackup { backup, volume, .. } => {
             format!("delete {backup} on {}", state.volume_label(*volume))
+        }
+        Task::BackupTrash { volume, action, .. } => {
+            let what = match action {
+                TrashAction::Undelete(backup) => format!("restore {backup}"),
+                TrashAction::Purge(_) => format!("delete backups of {subject}"),
+                TrashAction::Expire => format!("delete the expired backups of {subject}"),
+            };
+            format!("{what} from the trash of {}", state.volume_label(*volume))
         }
         Task::ImportImage { volume, .. } => {
             format!("import image {subject} to {}", state.volume_label(*volume))

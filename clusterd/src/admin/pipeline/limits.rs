@@ -25,6 +25,8 @@ const MANIFEST_BYTES_MAX: usize = 4 << 20;
 const ELEMENTS_MAX: usize = 4_096;
 /// More VM IDs than fit into a log entry.
 const SCHEDULED_VMS_MAX: usize = 16_384;
+/// The operation's record keeps their names.
+const PURGED_BACKUPS_MAX: usize = 256;
 
 fn bytes_max(message: &str, field: &str) -> usize {
     match (message, field) {
@@ -50,6 +52,7 @@ fn elements_max(message: &str, field: &str) -> usize {
         ("San", "luns") => San::LUNS_MAX,
         ("San", "adapters") => San::ADAPTERS_MAX,
         ("ScheduleSpec", "vms") => SCHEDULED_VMS_MAX,
+        ("VmBackupPurgeRequest", "backups") => PURGED_BACKUPS_MAX,
         _ => ELEMENTS_MAX,
     }
 }

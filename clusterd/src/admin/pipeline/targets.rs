@@ -130,7 +130,8 @@ targets! {
     ScheduleSetRequest => |it| Target::Shared("schedule", &it.name);
     RemoteAddRequest, RemoteSetRequest, RemoteRemoveRequest => |it| Target::Shared("remote", &it.name);
     UserAddRequest, UserSetRequest, UserRemoveRequest => |it| Target::Shared("user", &it.name);
-    BackupKeyUseRequest => |it| Target::Shared("volume", &it.volume);
+    VmBackupUndeleteRequest => |it| Target::Backup(&it.backup);
+    BackupKeyUseRequest, VmBackupPurgeRequest => |it| Target::Shared("volume", &it.volume);
     VmHistoryRequest => |it| Target::Vm(&it.name);
     NodeHistoryRequest => |it| Target::Shared("node", &it.name);
     VolumeHistoryRequest => |it| Target::Shared("volume", &it.name);

@@ -143,6 +143,8 @@ pub fn routes() -> Vec<Route> {
         post("/v1/vms/{vm}/backups/prune", "VmBackupPrune"),
         get("/v1/backups", "VmBackupList"),
         delete("/v1/backups/{backup}", "VmBackupDelete"),
+        post("/v1/backups/{backup}/undelete", "VmBackupUndelete"),
+        post("/v1/volumes/{volume}/purge-backups", "VmBackupPurge"),
         post("/v1/backups/{backup}/verify", "VmBackupVerify"),
         post("/v1/backups/{backup}/files/open", "BackupFilesOpen"),
         get("/v1/backups/{backup}/files", "BackupFilesList"),
@@ -157,7 +159,7 @@ pub fn routes() -> Vec<Route> {
             .named("ScheduleGet", "Returns a backup schedule."),
         put("/v1/schedules/{schedule:name}", "ScheduleSet").body("spec")
             .named("ScheduleSet", "Adds or replaces a backup schedule."),
-        delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec")
+        delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec").fixes("keep_absent_vms", "false")
             .named("ScheduleDelete", "Removes a backup schedule, and keeps its backups."),
 
         get("/v1/migrations", "MigrationList"),

@@ -11,7 +11,7 @@ use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{Command, SchedulingCommand, SignInCommand, TrashCommand};
 use crate::replicated::settings::SETTINGS;
-use crate::replicated::state::operations::Task;
+use crate::replicated::state::operations::{ScheduleOptions, Task, TrashAction};
 use crate::replicated::state::remotes::Share;
 use crate::replicated::state::sign_in::{Directory, GroupGrant, OidcProvider, User};
 use crate::replicated::state::{Boot, CloudInit, ClusterState, PowerAction};
@@ -121,7 +121,8 @@ impl Subject {
 
     fn of_operation(index: LogIndex, command: &OperationCommand) -> Subject {
         match command {
-            OperationCommand::SetSchedule { name, .. } => Subject::Schedule(name.clone()),
+            OperationCommand::SetSchedule { name, .. }
+            | OperationCommand::UpdateSchedule { name, .. } => Subject::Schedule(name.clone()),
             OperationCommand::SetSnapshotSchedule { name, .. } => {
                 Subject::SnapshotSchedule(name.clone())
             }
@@ -248,6 +249,11 @@ impl ClusterState {
                     it.show("in_place", true);
                 }
             }
+            Task::BackupTrash { action, .. } => match action {
+                TrashAction::Undelete(backup) => it.show("backup", backup),
+                TrashAction::Purge(backups) => it.show("backups", backups),
+                TrashAction::Expire => {}
+            },
             Task::MoveDisks { to, .. } | Task::Backup { to: Some(to), .. } => {
                 it.show("destination", self.volume_label(*to));
             }
@@ -401,6 +407,15 @@ impl ClusterState {
         it.show("retention", spec.retention);
         if spec.verify_every_s > 0 {
             it.show("verify_every_s", spec.verify_every_s);
+        }
+        let options = &spec.options;
+        if **options != ScheduleOptions::default() {
+            it.show("all_vms", options.all_vms);
+            it.show(
+                "time_zone",
+                options.time_zone.as_ref().map(|zone| &zone.name),
+            );
+            it.show("", &options.copy);
         }
     }
 

@@ -93,6 +93,7 @@ impl ClusterState {
             Task::Verify { .. }
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
+            | Task::BackupTrash { .. }
             | Task::Validate { .. } => {}
             Task::Shutdown { .. } | Task::Apply { .. } | Task::Fill { .. } => {
                 return refuse(text!(NoRunner));

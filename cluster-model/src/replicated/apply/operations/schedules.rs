@@ -1,5 +1,6 @@
 //! Defines backup schedules, starts their backups and records the results.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{clipped, refuse, unknown};
@@ -8,10 +9,10 @@ use crate::ids::{Name, VmId};
 use crate::replicated::apply::Entry;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::ClusterState;
 use crate::replicated::state::operations::{
     Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task,
 };
+use crate::replicated::state::{ClusterState, VmUuid};
 use crate::replicated::trust::TAGS_MAX;
 use crate::text::text;
 
@@ -21,12 +22,17 @@ pub(super) const SCHEDULES_MAX: usize = 100;
 /// From ten seconds to one year.
 pub(super) const INTERVAL_S: std::ops::RangeInclusive<u32> = 10..=366 * 86_400;
 
+fn zone_name(spec: &ScheduleSpec) -> Option<&str> {
+    Some(spec.options.time_zone.as_ref()?.name.as_str())
+}
+
 impl ClusterState {
     pub(super) fn set_schedule(
         &mut self,
         entry: &mut Entry<'_>,
         name: &Name,
         spec: Option<&ScheduleSpec>,
+        followed: BTreeMap<VmUuid, Name>,
     ) -> Result<(), Rejection> {
         let kind = match spec {
             None => {
@@ -35,19 +41,20 @@ impl ClusterState {
                 "schedule.removed"
             }
             Some(spec) => {
-                self.check_schedule(name, spec)?;
+                self.check_schedule(name, spec, !followed.is_empty())?;
                 let earlier = self.operations.schedules.get(name);
                 // Applying the same definition again must not postpone the next backup.
                 let same = earlier.filter(|it| {
                     let it = &it.spec;
                     (it.every_s, it.offset_s, it.volume)
                         == (spec.every_s, spec.offset_s, spec.volume)
+                        && zone_name(it) == zone_name(spec)
                 });
                 let mut schedule = Schedule {
                     spec: spec.clone(),
                     since_ms: same.map_or(entry.at_ms, |it| it.since_ms),
                     runs: same.map(|it| it.runs.clone()).unwrap_or_default(),
-                    followed: Default::default(),
+                    followed,
                 };
                 if spec.verify_every_s == 0 {
                     let runs = schedule.runs.values_mut();
@@ -71,7 +78,12 @@ impl ClusterState {
         Ok(())
     }
 
-    fn check_schedule(&self, name: &Name, spec: &ScheduleSpec) -> Result<(), Rejection> {
+    fn check_schedule(
+        &self,
+        name: &Name,
+        spec: &ScheduleSpec,
+        follows_vms: bool,
+    ) -> Result<(), Rejection> {
         let schedules = &self.operations.schedules;
         if schedules.len() >= SCHEDULES_MAX && !schedules.contains_key(name) {
             return Err(Rejection::TooLarge {
@@ -83,7 +95,7 @@ impl ClusterState {
         for vm in &spec.vms {
             self.vm(*vm)?;
         }
-        if spec.vms.is_empty() && spec.tags.is_empty() {
+        if spec.vms.is_empty() && spec.tags.is_empty() && !spec.options.all_vms && !follows_vms {
             return refuse(text!(ScheduleNeedsVms));
         }
         if spec.tags.len() > TAGS_MAX {
@@ -130,6 +142,8 @@ impl ClusterState {
             Ok(id) => self.update_operation(id, |operation| {
                 operation.actor = format!("schedule/{name}");
                 operation.schedule = Some((name.clone(), schedule.spec.retention));
+                operation.copy = schedule.spec.options.copy.clone();
+                operation.copy.excluded_disks.retain(|(of, _)| *of == vm);
             }),
             Err(rejection) => {
                 let error = clipped(&rejection.to_string());
@@ -196,11 +210,13 @@ impl ClusterState {
         let schedule = self.operations.schedules.get(name);
         let schedule = schedule.ok_or_else(|| unknown("schedule", name))?;
         let last = schedule.runs.get(&vm).and_then(|run| run.backup.as_deref());
-        let writer = self.backup_writer(&self.vm(vm)?.name, schedule.spec.volume);
+        let volume = schedule.spec.volume;
+        let writer = self.backup_writer(&self.vm(vm)?.name, volume);
         // A listing that overlapped a newer backup and its prune may have missed both.
         if last != Some(backup) || writer.is_some() {
             return refuse(text!(BackupsChanged));
         }
+        self.forget_last_backup(volume, backup);
         let error = clipped(&text!(BackupLost, backup, problem));
         self.update_run(name, vm, |run| {
             run.pending_since_ms = run.succeeded_at_ms;

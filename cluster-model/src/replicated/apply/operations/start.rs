@@ -138,7 +138,9 @@ impl ClusterState {
                 self.check_one_node_reaches(&volumes)?;
             }
             Task::Verify { backup, from, .. } => self.check_backup(backup, Some(from))?,
-            Task::Prune { vm, volume, .. } => self.check_backup_writer(vm, *volume)?,
+            Task::Prune { vm, volume, .. } | Task::BackupTrash { vm, volume, .. } => {
+                self.check_backup_writer(vm, *volume)?
+            }
             Task::DeleteBackup { vm, volume, backup } => {
                 self.check_backup(backup, None)?;
                 self.check_backup_writer(vm, *volume)?;
@@ -235,9 +237,10 @@ impl ClusterState {
             Task::MoveDisks { vm, .. } | Task::Shutdown { vm, .. } => {
                 (&self.vm(*vm)?.name, self.tags_of(*vm), 0)
             }
-            Task::Verify { vm, .. } | Task::Prune { vm, .. } | Task::DeleteBackup { vm, .. } => {
-                (vm, None, 0)
-            }
+            Task::Verify { vm, .. }
+            | Task::Prune { vm, .. }
+            | Task::DeleteBackup { vm, .. }
+            | Task::BackupTrash { vm, .. } => (vm, None, 0),
             Task::CreateImage { name, .. } => (name, None, 0),
             Task::ImportImage {
                 name, size_bytes, ..
@@ -251,6 +254,7 @@ impl ClusterState {
             tags: tags.cloned().unwrap_or_default(),
             client_key: client_key.map(str::to_owned),
             schedule: None,
+            copy: Default::default(),
             started_at_ms: entry.at_ms,
             ended_at_ms: 0,
             ending: None,

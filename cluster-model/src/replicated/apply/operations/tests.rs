@@ -1,3 +1,4 @@
+mod backup_coverage;
 mod backup_health;
 mod backup_keys;
 mod in_place;
@@ -426,6 +427,7 @@ fn schedule_alerts_until_backup_succeeds() {
         every_s: 86_400,
         offset_s: 7_200,
         verify_every_s: 0,
+        options: Default::default(),
         retention: Retention {
             last: 1,
             ..Retention::default()

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ImageSource;
-use super::{Retention, Task};
+use super::{CopyOptions, Retention, Task};
 use crate::ids::{LogIndex, Name, NodeId, OperationId, SnapshotId, Token, VmId, VolumeId};
+use crate::replicated::state::qemu_config::is_default;
 use crate::replicated::state::{Disk, Snapshot, SnapshotKind, Vm};
 
 /// Operations that are queued or running. Far more than the nodes can work on at once.
@@ -31,6 +32,9 @@ pub struct Operation {
     pub client_key: Option<String>,
     /// The schedule that started it, and that schedule's retention.
     pub schedule: Option<(Name, Retention)>,
+    /// That schedule's options at the start. All attempts must agree on them, because they reuse each other's files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub copy: CopyOptions,
     /// Milliseconds since the Unix epoch.
     pub started_at_ms: u64,
     /// 0 while the operation is open.

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::TimeZone;
 use super::calendar::Calendar;
-use crate::ids::{Name, NodeId, NodeRole, VmId, VolumeId};
+use crate::ids::{DiskId, Name, NodeId, VmId, VolumeId};
 use crate::replicated::state::qemu_config::is_default;
-use crate::replicated::state::{ClusterState, Key, Liveness, Node, Vm, VmUuid};
+use crate::replicated::state::{ClusterState, Key, Vm, VmUuid};
 
 /// A backup is overdue this long after its scheduled time, or at the next one if that is sooner.
 const OVERDUE_MS: u64 = 12 * 3_600_000;
@@ -38,6 +39,29 @@ pub struct ScheduleSpec {
     /// The interval at which all backups of each VM on the volume are verified; 0 for never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub verify_every_s: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: Box<ScheduleOptions>,
+}
+
+/// The optional parts of a schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleOptions {
+    /// Whether it selects every VM.
+    pub all_vms: bool,
+    /// The zone of its times; `None` for UTC.
+    pub time_zone: Option<TimeZone>,
+    pub copy: CopyOptions,
+}
+
+/// How a scheduled backup copies the disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyOptions {
+    /// The disks to leave out. An ID is never reused, whereas a number passes to the next disk when one is removed.
+    pub excluded_disks: BTreeSet<(VmId, DiskId)>,
+    /// The limit for all running backups of the schedule together; 0 for none.
+    pub bandwidth_max_bytes_s: u64,
+    /// Whether to compress backups that are not encrypted.
+    pub compress: bool,
 }
 
 /// A schedule and its results.
@@ -77,8 +101,9 @@ pub struct ScheduleRun {
 }
 
 impl Schedule {
-    fn calendar(&self) -> Calendar {
+    fn calendar(&self) -> Calendar<'_> {
         Calendar {
+            zone: self.spec.options.time_zone.as_ref(),
             every_s: self.spec.every_s,
             offset_s: self.spec.offset_s,
             since_ms: self.since_ms,
@@ -92,7 +117,12 @@ impl Schedule {
 
     /// The VMs that it covers. One that has never had data has nothing to back up.
     pub fn vms<'s>(&'s self, state: &'s ClusterState) -> impl Iterator<Item = &'s Vm> {
-        let vms = state.vms.values();
+        let test_vms = state.test_vms().filter(|_| self.spec.options.all_vms);
+        let test_vms: Vec<VmId> = test_vms.collect();
+        let vms = state
+            .vms
+            .values()
+            .filter(move |vm| !test_vms.contains(&vm.id));
         vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
     }
 
@@ -102,7 +132,7 @@ impl Schedule {
     }
 
     pub(crate) fn selects(&self, vm: &Vm) -> bool {
-        self.names(vm) || !self.spec.tags.is_disjoint(&vm.spec.tags)
+        self.spec.options.all_vms || self.names(vm) || !self.spec.tags.is_disjoint(&vm.spec.tags)
     }
 
     /// The names of the listed VMs that the cluster no longer has. Of one that left below level 4, only the ID is known.
@@ -117,12 +147,7 @@ impl Schedule {
 
     /// The node that checks whether the schedule's backups still exist.
     pub(crate) fn inspector(&self, state: &ClusterState) -> Option<NodeId> {
-        let volume = state.volumes.get(&self.spec.volume)?;
-        let is_able = |node: &&Node| {
-            let is_up = node.liveness == Liveness::Up && node.role != NodeRole::Witness;
-            is_up && volume.reaches(node.id)
-        };
-        state.nodes.values().find(is_able).map(|node| node.id)
+        state.backup_inspector(self.spec.volume)
     }
 
     /// The VMs whose expired backups cannot be removed, with the error.

@@ -40,8 +40,9 @@ pub struct SnapshotSchedule {
 }
 
 impl SnapshotSchedule {
-    fn calendar(&self) -> Calendar {
+    fn calendar(&self) -> Calendar<'_> {
         Calendar {
+            zone: None,
             every_s: self.spec.every_s,
             offset_s: self.spec.offset_s,
             since_ms: self.since_ms,

@@ -100,6 +100,12 @@ pub enum Task {
         /// The backup's name.
         backup: String,
     },
+    /// Restores or permanently deletes backups that are in the trash.
+    BackupTrash {
+        vm: Name,
+        volume: VolumeId,
+        action: TrashAction,
+    },
     /// Copies the rest of their images into the disks of a VM. A user who starts it also unlinks them.
     Fill { vm: VmId },
     /// Creates a VM from disks that the client uploads.
@@ -107,6 +113,18 @@ pub enum Task {
         /// The new VM.
         target: NewVm,
     },
+}
+
+/// A change to the backups of one VM in a volume's trash.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrashAction {
+    /// Takes this backup out of the trash.
+    Undelete(String),
+    /// Permanently deletes these backups.
+    Purge(Vec<String>),
+    /// Permanently deletes the backups whose time in the trash is over.
+    Expire,
 }
 
 /// A VM that an operation creates.
@@ -163,6 +181,10 @@ impl Task {
             Task::Apply { .. } => "apply",
             Task::Validate { .. } => "validate",
             Task::DeleteBackup { .. } => "backup-delete",
+            Task::BackupTrash { action, .. } => match action {
+                TrashAction::Undelete(_) => "backup-undelete",
+                TrashAction::Purge(_) | TrashAction::Expire => "backup-purge",
+            },
             Task::ImportVm { .. } => "vm-import",
             Task::Fill { .. } => "fill",
         }
@@ -182,6 +204,7 @@ impl Task {
             Task::Verify { .. }
             | Task::Prune { .. }
             | Task::DeleteBackup { .. }
+            | Task::BackupTrash { .. }
             | Task::Validate { .. }
             | Task::ImportVm { .. }
             | Task::ImportImage { .. } => None,
@@ -236,6 +259,18 @@ impl Task {
     /// Whether it verifies all backups of a VM for a schedule.
     pub fn is_scheduled_verification(&self) -> bool {
         matches!(self, Task::Verify { backup, .. } if backup.is_empty())
+    }
+
+    /// The volume whose expired backups it removes from the trash.
+    pub fn expires_trash_of(&self) -> Option<VolumeId> {
+        match self {
+            Task::BackupTrash {
+                volume,
+                action: TrashAction::Expire,
+                ..
+            } => Some(*volume),
+            _ => None,
+        }
     }
 
     /// The backup that it reads, and where that is.

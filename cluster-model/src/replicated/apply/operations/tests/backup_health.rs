@@ -21,6 +21,7 @@ fn set_schedule(scene: &mut Scene) {
         every_s: 86_400,
         offset_s: 0,
         verify_every_s: 0,
+        options: Default::default(),
         retention: Retention {
             last: 1,
             ..Retention::default()

@@ -1,0 +1,112 @@
+use super::*;
+use crate::operations::TrashAction;
+use crate::operations::coverage::{schedule_warnings, vms_without_backup};
+
+fn new_scene() -> Scene {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    scene.world.now_ms = 100 * DAY_MS;
+    scene
+}
+
+fn nightly(volume: VolumeId) -> ScheduleSpec {
+    ScheduleSpec {
+        vms: BTreeSet::new(),
+        tags: BTreeSet::new(),
+        volume,
+        every_s: 86_400,
+        offset_s: 0,
+        retention: Retention {
+            last: 1,
+            ..Retention::default()
+        },
+        verify_every_s: 0,
+        options: Default::default(),
+    }
+}
+
+/// Returns the schedule's warnings.
+fn define(scene: &mut Scene, spec: &ScheduleSpec) -> String {
+    scene.world.done(command(OperationCommand::SetSchedule {
+        name: name("nightly"),
+        spec: Some(spec.clone()),
+    }));
+    let state = &scene.world.state;
+    schedule_warnings(state, &state.operations.schedules[&name("nightly")]).join("; ")
+}
+
+#[test]
+fn only_a_recent_backup_on_another_volume_covers_a_vm() {
+    let mut scene = new_scene();
+    let is_covered =
+        |scene: &Scene, day: u64| vms_without_backup(&scene.world.state, day * DAY_MS).is_empty();
+    let id = scene.start(scene.backup_task(Some(scene.world.volume())));
+    scene.complete(id);
+    assert!(!is_covered(&scene, 101));
+
+    scene.world.now_ms += 1_000;
+    let volume = scene.add_volume("backups");
+    let id = scene.start(scene.backup_task(Some(volume)));
+    scene.complete(id);
+    assert_eq!(
+        [99, 101, 107, 109].map(|day| is_covered(&scene, day)),
+        [false, true, true, false]
+    );
+
+    let (vm, backup) = (name("db"), scene.get(id).backup_name());
+    let id = scene.start(Task::DeleteBackup { vm, volume, backup });
+    scene.complete(id);
+    assert!(!is_covered(&scene, 101));
+}
+
+#[test]
+fn useless_schedules_have_warnings() {
+    let mut scene = new_scene();
+    let mut spec = nightly(scene.world.volume());
+    spec.tags.insert(name("prd"));
+    assert!(define(&mut scene, &spec).contains("selects no VM; no VM has the tag prd"));
+    (spec.tags, spec.options.all_vms) = (BTreeSet::new(), true);
+    assert!(define(&mut scene, &spec).contains("also holds disks of 1 selected VM"));
+    spec.volume = scene.add_volume("backups");
+    assert_eq!(define(&mut scene, &spec), "");
+}
+
+#[test]
+fn an_update_keeps_the_absent_vms() {
+    let mut scene = new_scene();
+    let (mut spec, vm, keep_disks) = (nightly(scene.world.volume()), scene.vm, false);
+    spec.vms.insert(vm);
+    define(&mut scene, &spec);
+    scene.world.done(Command::DeleteVm { vm, keep_disks });
+    spec.vms.clear();
+    scene.world.done(command(OperationCommand::UpdateSchedule {
+        name: name("nightly"),
+        spec,
+    }));
+    let state = &scene.world.state;
+    assert_eq!(
+        state.operations.schedules[&name("nightly")].absent(state),
+        ["db"]
+    );
+}
+
+#[test]
+fn only_administrators_purge_and_only_the_inspector_expires() {
+    let scene = new_scene();
+    let start = |action| OperationCommand::Start {
+        task: Box::new(Task::BackupTrash {
+            vm: name("db"),
+            volume: scene.world.volume(),
+            action,
+        }),
+        client_key: None,
+        resume: false,
+    };
+    let (purge, expire) = (
+        start(TrashAction::Purge(Vec::new())),
+        start(TrashAction::Expire),
+    );
+    assert_eq!(purge.call().unwrap().role(), crate::Role::Admin);
+    assert!(!purge.is_report_from(&scene.world.state, NodeId(1)));
+    assert!(expire.is_report_from(&scene.world.state, NodeId(1)));
+    assert!(!expire.is_report_from(&scene.world.state, NodeId(2)));
+}
