@@ -87,6 +87,7 @@ fn rows() -> Vec<Row> {
         group("backup", backup::run, "Manage and schedule backups; see also `vm backup`, `vm restore`"),
         command("backup delete", backup::delete::run,
             "Delete one backup, even a damaged one. All other backups stay restorable"),
+        group("backup trash", backup::trash::run, "List, restore or permanently delete the backups in a volume's trash"),
         group("backup key", backup::key::run, "Manage the keys that encrypt backups"),
         command("backup files", backup::files::list, "List the file systems in a backup, or a directory in one"),
         command("backup extract", backup::files::extract, "Save one file from a backup"),

@@ -5,6 +5,7 @@ pub(crate) mod files;
 pub(crate) mod key;
 mod progress;
 pub(crate) mod schedule;
+pub(crate) mod trash;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -103,11 +104,16 @@ pub struct RetentionArgs {
 
 impl RetentionArgs {
     fn retention(self) -> Result<Retention, CliError> {
+        self.over(Retention::default())
+    }
+
+    /// Omitted rules keep their values from `before`.
+    fn over(self, before: Retention) -> Result<Retention, CliError> {
         let retention = Retention {
-            last: self.keep_last.unwrap_or(0),
-            daily: self.keep_daily.unwrap_or(0),
-            weekly: self.keep_weekly.unwrap_or(0),
-            monthly: self.keep_monthly.unwrap_or(0),
+            last: self.keep_last.unwrap_or(before.last),
+            daily: self.keep_daily.unwrap_or(before.daily),
+            weekly: self.keep_weekly.unwrap_or(before.weekly),
+            monthly: self.keep_monthly.unwrap_or(before.monthly),
         };
         if retention == Retention::default() {
             Err(CliError::local(
@@ -182,12 +188,19 @@ pub(super) async fn list_volume(
     vm: String,
     retention: Option<Retention>,
 ) -> Result<Vec<VmBackupView>, CliError> {
-    let mut request = VmBackupListRequest {
+    let request = VmBackupListRequest {
         from: volume.unwrap_or_default().to_owned(),
         vm,
         retention,
         ..VmBackupListRequest::default()
     };
+    list_pages(connection, request).await
+}
+
+async fn list_pages(
+    connection: &mut Connection,
+    mut request: VmBackupListRequest,
+) -> Result<Vec<VmBackupView>, CliError> {
     let mut backups = Vec::new();
     loop {
         let reply = connection
@@ -220,6 +233,8 @@ fn views(listing: &Listing, verdicts: &[Verdict]) -> Vec<VmBackupView> {
             problem: listing.problem(backup).unwrap_or_default(),
             verdict: verdicts.get(index).map_or("", |it| it.as_str()).to_owned(),
             manifest_json: String::new(),
+            excluded_disks: backup.excluded_disks(),
+            trashed: None,
             key_id: backup.key_id().unwrap_or_default().to_owned(),
             warning: backup
                 .warning(span::now_ms())
@@ -251,6 +266,15 @@ fn row(backup: &VmBackupView) -> Vec<String> {
             .chain([note])
             .collect();
     }
+    let excluded = backup
+        .excluded_disks
+        .iter()
+        .map(|disk| format!("without disk {disk}"));
+    let notes: Vec<String> = [note]
+        .into_iter()
+        .filter(|it| !it.is_empty())
+        .chain(excluded)
+        .collect();
     let quiesced = backup
         .quiesced
         .map_or("", |it| if it { "yes" } else { "no" });
@@ -262,7 +286,7 @@ fn row(backup: &VmBackupView) -> Vec<String> {
         quiesced.to_owned(),
         backup.schedule.clone(),
         backup.key_id.clone(),
-        note,
+        notes.join("; "),
     ]
 }
 

@@ -334,6 +334,13 @@ fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
         )
     };
     let networks = networks_text(nodes);
+    let backups = match s.vms_without_backup {
+        None | Some(0) => String::new(),
+        Some(count) => format!(
+            "Backups   {} without a recent backup on another volume; see: clusterctl backup schedule list\n",
+            output::counted(count, "VM")
+        ),
+    };
     let silences = silence::status_lines(&s.silences);
     let learners = if s.learners.is_empty() {
         String::new()
@@ -368,6 +375,7 @@ fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
          {networks}\
          VMs       {} running of {}\n\
          Storage   {} · {} held · last token t{}\n\
+         {backups}\
          Work      {} active · {} queued\n\
          Alerts    {alerts}{silences}",
         s.name,

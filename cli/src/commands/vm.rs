@@ -21,7 +21,7 @@ mod compute;
 mod console;
 pub mod create;
 mod delete;
-mod device_options;
+pub(super) mod device_options;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
 pub(crate) mod disks;

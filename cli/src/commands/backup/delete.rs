@@ -28,7 +28,11 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         return delete_in(c, directory, backup).await;
     }
     let mut connection = c.connect().await?;
-    if !confirm(c, backup)? {
+    if !confirm(
+        c,
+        backup,
+        "It can be restored only if the cluster's trash is on.",
+    )? {
         return Ok(ExitCode::FAILURE);
     }
     let request = VmBackupDeleteRequest {
@@ -40,8 +44,8 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     operations::conclude(c, &mut connection, started.into_inner()).await
 }
 
-fn confirm(c: &Context, backup: &str) -> Result<bool, CliError> {
-    let question = format!("Delete the backup {backup}? It cannot be restored afterwards.");
+fn confirm(c: &Context, backup: &str, consequence: &str) -> Result<bool, CliError> {
+    let question = format!("Delete the backup {backup}? {consequence}");
     output::confirm(c.yes, &question)
 }
 
@@ -52,7 +56,7 @@ async fn delete_in(c: &Context, directory: &Path, backup: &str) -> Result<ExitCo
     if !repository.files().await?.contains(backup) {
         return Err(not_found(backup));
     }
-    if !confirm(c, backup)? {
+    if !confirm(c, backup, "It cannot be restored afterwards.")? {
         return Ok(ExitCode::FAILURE);
     }
     let _lock = Lock::take(directory, vm)?;

@@ -1,17 +1,20 @@
 //! `clusterctl backup schedule`: defines and lists backup schedules.
 
+mod definition;
+
 use std::process::ExitCode;
 
 use proto::admin::{
-    OperationView, ScheduleListRequest, ScheduleResult, ScheduleSetRequest, ScheduleSpec,
+    OperationView, ScheduleListReply, ScheduleListRequest, ScheduleResult, ScheduleSetRequest,
     ScheduleView,
 };
 
-use super::{RetentionArgs, progress};
-use crate::client::{CliError, Connection};
+use self::definition::{SetArgs, UpdateArgs, as_options, needed_level};
+use super::progress;
+use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
 use crate::value_error::ValueError;
-use crate::{Context, span};
+use crate::{Context, operations, replacement, span};
 
 const DAY_S: u32 = 86_400;
 const WEEK_S: u32 = 7 * DAY_S;
@@ -30,7 +33,7 @@ const WEEKDAYS: [&str; 7] = [
 /// `backup schedule`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Create or replace a schedule.
+    /// Create a schedule, or replace all of its options.
     #[command(
         aliases = ["add", "create"],
         after_help = "\
@@ -38,8 +41,17 @@ Examples:
   clusterctl backup schedule set nightly --tag prod --to-volume backups --at 02:00 --keep-daily 7 --keep-weekly 4
   clusterctl backup schedule set db --vm db --to-volume backups --every 1h --keep-last 24"
     )]
-    Set(SetArgs),
-    /// List the schedules, and the VMs whose backups have failed or are overdue.
+    Set(Box<SetArgs>),
+    /// Change a schedule. Omitted options keep their values.
+    ///
+    /// A list replaces the previous one, and an empty value clears it. 0 removes a retention rule, the verification or
+    /// the bandwidth limit.
+    #[command(after_help = "\
+Examples:
+  clusterctl backup schedule update nightly --verify-every 7d
+  clusterctl backup schedule update nightly --at 01:30 --time-zone Europe/Berlin --compress")]
+    Update(Box<UpdateArgs>),
+    /// List the schedules, and the VMs whose backups are missing, have failed or are overdue.
     #[command(alias = "ls")]
     List,
     /// Remove a schedule. Its backups are kept.
@@ -48,29 +60,6 @@ Examples:
         /// The schedule.
         name: String,
     },
-}
-
-/// `backup schedule set`.
-#[derive(Debug, clap::Args)]
-pub struct SetArgs {
-    /// The schedule's name.
-    name: String,
-    /// Back up this VM. May be repeated.
-    #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
-    vm: Vec<String>,
-    /// Back up every VM with this tag, including future ones. May be repeated.
-    #[arg(long, value_delimiter = ',')]
-    tag: Vec<String>,
-    /// The volume that receives the backups.
-    #[arg(long, alias = "volume", value_name = "VOLUME")]
-    to_volume: String,
-    #[command(flatten)]
-    times: TimeArgs,
-    /// Also read and verify all backups of each VM on the volume at this interval, such as 7d.
-    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
-    verify_every: Option<u32>,
-    #[command(flatten)]
-    keep: RetentionArgs,
 }
 
 /// The times at which a schedule runs.
@@ -110,7 +99,7 @@ fn time_of_day_s(text: &str) -> Result<u32, ValueError> {
         let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
         (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
     };
-    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59, in UTC"))
+    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59"))
 }
 
 fn weekday(text: &str) -> Result<u32, ValueError> {
@@ -124,47 +113,56 @@ fn weekday(text: &str) -> Result<u32, ValueError> {
 
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let (name, spec) = match command {
-        Command::List => return print(c, &mut connection).await,
-        Command::Remove { name } => (name, None),
-        Command::Set(args) => {
-            // An older server would ignore the field.
-            if args.verify_every.is_some()
-                && !crate::operations::has_level(&mut connection, 4).await?
-            {
-                return Err(CliError::local(
-                    "--verify-every needs format level 4; see: clusterctl cluster upgrade status",
-                ));
-            }
-            let (every_s, offset_s) = args.times.interval_and_offset_s()?;
-            let spec = ScheduleSpec {
-                vms: args.vm,
-                tags: args.tag,
-                volume: args.to_volume,
-                every_s,
-                offset_s,
-                retention: Some(args.keep.retention()?),
-                verify_every_s: args.verify_every.unwrap_or(0),
-            };
-            (args.name, Some(spec))
-        }
-    };
-    let request = ScheduleSetRequest {
+    let mut request = ScheduleSetRequest {
         change: c.change(),
-        name: name.clone(),
-        spec,
-        create_only: false,
+        ..ScheduleSetRequest::default()
     };
+    let mut replaced = Vec::new();
+    match command {
+        Command::List => return print(c, &mut connection).await,
+        Command::Remove { name } => request.name = name,
+        Command::Set(args) => {
+            if let Some(old) = find(&mut connection, &args.name).await? {
+                let mut spec = old.spec.unwrap_or_default();
+                spec.vms.extend(old.absent_vms);
+                replaced = as_options(&spec);
+            }
+            request.spec = Some(args.spec()?);
+            request.name = args.name;
+        }
+        Command::Update(args) => {
+            let name = &args.name;
+            let old = find(&mut connection, name).await?;
+            let old = old.ok_or_else(|| CliError::Refused {
+                code: "E-NOTFOUND".into(),
+                message: format!(
+                    "there is no schedule {name}; list them: clusterctl backup schedule list"
+                ),
+            })?;
+            request.keep_absent_vms = args.keeps_vms() && !old.absent_vms.is_empty();
+            request.spec = Some(args.over(old.spec.unwrap_or_default())?);
+            request.name = args.name;
+        }
+    }
+    // An older server would ignore the field.
+    if let Some((what, level)) = needed_level(&request)
+        && !operations::has_level(&mut connection, level).await?
+    {
+        return Err(CliError::Local(format!(
+            "{what} needs format level {level}; see: clusterctl cluster upgrade status"
+        )));
+    }
+    let name = request.name.clone();
+    let options = request.spec.as_ref().map(as_options).unwrap_or_default();
+    if !replacement::confirm(c, &format!("schedule {name}"), &replaced, &options)? {
+        return Ok(ExitCode::FAILURE);
+    }
     let done = connection
         .operations
         .schedule_set(request)
         .await?
         .into_inner();
-    match list(&mut connection)
-        .await?
-        .iter()
-        .find(|it| it.name == name)
-    {
+    match &find(&mut connection, &name).await? {
         None => c.print(
             &done,
             format!("✔ removed schedule {name}; its backups are kept"),
@@ -180,12 +178,17 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
     }
 }
 
-async fn list(connection: &mut Connection) -> Result<Vec<ScheduleView>, CliError> {
+async fn list(connection: &mut Connection) -> Result<ScheduleListReply, CliError> {
     let reply = connection
         .operations
         .schedule_list(ScheduleListRequest {})
         .await?;
-    Ok(reply.into_inner().schedules)
+    Ok(reply.into_inner())
+}
+
+async fn find(connection: &mut Connection, name: &str) -> Result<Option<ScheduleView>, CliError> {
+    let schedules = list(connection).await?.schedules;
+    Ok(schedules.into_iter().find(|it| it.name == name))
 }
 
 pub(crate) fn interval(seconds: u32) -> String {
@@ -216,7 +219,17 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
     let spec = schedule.spec.clone().unwrap_or_default();
     let tags = spec.tags.iter().map(|tag| format!("tag {tag}"));
     let vms = spec.vms.iter().chain(&schedule.absent_vms);
-    let covers: Vec<String> = vms.cloned().chain(tags).collect();
+    let all = spec.all_vms.then(|| "all VMs".to_owned());
+    let excluded = spec
+        .excluded_disks
+        .iter()
+        .map(|disk| format!("without {disk}"));
+    let covers: Vec<String> = vms
+        .cloned()
+        .chain(tags)
+        .chain(all)
+        .chain(excluded)
+        .collect();
     let expected = schedule.results.len() + schedule.absent_vms.len();
     let good = schedule
         .results
@@ -230,7 +243,10 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
         schedule.name.clone(),
         covers.join(", "),
         spec.volume,
-        interval(spec.every_s),
+        match spec.time_zone.as_str() {
+            "" => interval(spec.every_s),
+            zone => format!("{} ({zone})", interval(spec.every_s)),
+        },
         retention_rules(spec.retention),
         output::utc(schedule.next_at_ms),
         format!("{} of {expected}", good.count()),
@@ -255,7 +271,21 @@ fn pending_backup(name: &str, result: &ScheduleResult, open: &[OperationView]) -
 }
 
 async fn print(c: &Context, connection: &mut Connection) -> Result<ExitCode, CliError> {
-    let schedules = list(connection).await?;
+    let ScheduleListReply {
+        schedules,
+        vms_without_backup,
+    } = list(connection).await?;
+    if c.output == Format::Table {
+        for schedule in &schedules {
+            for warning in &schedule.warnings {
+                client::warn(format!("{}: {warning}", schedule.name));
+            }
+        }
+        if !vms_without_backup.is_empty() {
+            let vms = vms_without_backup.join(", ");
+            client::warn(format!("no recent backup on another volume: {vms}"));
+        }
+    }
     if c.output == Format::Json || schedules.is_empty() {
         return c.print(&schedules, "no schedules");
     }

@@ -22,7 +22,7 @@ pub(super) fn is_link_down(word: &str) -> Result<bool, ValueError> {
 }
 
 /// Parses a rate such as `50MB/s`, `10MiB` or `100Mbit/s` as bytes per second. `off` is 0.
-fn bytes_s(text: &str) -> Result<u64, ValueError> {
+pub(crate) fn bytes_s(text: &str) -> Result<u64, ValueError> {
     if is_off(text) {
         return Ok(0);
     }

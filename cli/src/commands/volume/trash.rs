@@ -223,7 +223,7 @@ async fn empty(
 }
 
 /// Formats a duration in one unit, rounded down.
-fn rounded(seconds: u32) -> String {
+pub(crate) fn rounded(seconds: u32) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
         120..7_200 => format!("{}m", seconds / 60),

@@ -56,6 +56,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "The backup was made with an earlier key, or by another cluster.",
             "The cluster was recovered on new hosts, which cannot decrypt its stored keys.",
+            "The volume requires a key that the cluster has not selected, as after a recovery. Add it with `--volume`.",
         ],
         next_steps: &[
             "Find the key's ID in `clusterctl backup list`.",

@@ -1,0 +1,244 @@
+//! Converts between the options of `backup schedule set` and `update`, and a schedule's definition.
+
+use proto::admin::{ScheduleSetRequest, ScheduleSpec};
+
+use super::{DAY_S, TimeArgs, WEEK_S, WEEKDAYS, interval, interval_s, time_of_day_s, weekday};
+use crate::client::CliError;
+use crate::commands::backup::RetentionArgs;
+use crate::commands::vm::device_options::bytes_s;
+use crate::output;
+use crate::value_error::ValueError;
+
+/// `backup schedule set`.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("vm", |vm| vm.required_unless_present_any(["tag", "all_vms"])))]
+pub struct SetArgs {
+    /// The schedule's name.
+    pub(super) name: String,
+    /// The volume that receives the backups.
+    #[arg(long, alias = "volume", value_name = "VOLUME")]
+    to_volume: String,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    keep: RetentionArgs,
+}
+
+/// `backup schedule update`.
+#[derive(Debug, clap::Args)]
+#[command(mut_group("RetentionArgs", |rules| rules.required(false)))]
+pub struct UpdateArgs {
+    /// The schedule's name.
+    pub(super) name: String,
+    /// The volume that receives the backups.
+    #[arg(long, value_name = "VOLUME")]
+    to_volume: Option<String>,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    keep: RetentionArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct Options {
+    /// Back up this VM. May be repeated.
+    #[arg(long, value_delimiter = ',')]
+    vm: Option<Vec<String>>,
+    /// Back up every VM with this tag, including future ones. May be repeated.
+    #[arg(long, value_delimiter = ',')]
+    tag: Option<Vec<String>>,
+    /// Back up every VM, including future ones.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    all_vms: Option<bool>,
+    /// Leave out a disk, by its number in `vm show`, such as db:1. May be repeated.
+    #[arg(long, value_name = "VM:N", value_delimiter = ',')]
+    exclude_disk: Option<Vec<String>>,
+    /// The interval, such as 6h. Default for `set`: 1d, or 7d with --on.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
+    every: Option<u32>,
+    /// The time of day. Default for `set`: 00:00.
+    #[arg(long, value_name = "HH:MM", value_parser = time_of_day_s)]
+    at: Option<u32>,
+    /// The day of the week, such as sun.
+    #[arg(long, value_name = "DAY", value_parser = weekday)]
+    on: Option<u32>,
+    /// The time zone, such as Europe/Berlin. Default for `set`: UTC.
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+    /// Also read and verify all backups of each VM on the volume at this interval, such as 7d.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_or_never_s)]
+    verify_every: Option<u32>,
+    /// Limit all of its running backups together, such as 100MiB/s.
+    #[arg(long, value_name = "RATE", value_parser = bytes_s)]
+    bandwidth: Option<u64>,
+    /// Compress the backups with zstd, unless they are encrypted.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    compress: Option<bool>,
+}
+
+fn interval_or_never_s(text: &str) -> Result<u32, ValueError> {
+    match text.trim() {
+        "" | "0" | "off" | "never" => Ok(0),
+        text => interval_s(text),
+    }
+}
+
+impl SetArgs {
+    pub(super) fn spec(&self) -> Result<ScheduleSpec, CliError> {
+        self.options.over(ScheduleSpec {
+            volume: self.to_volume.clone(),
+            every_s: self.options.on.map_or(DAY_S, |_| WEEK_S),
+            retention: Some(self.keep.retention()?),
+            ..ScheduleSpec::default()
+        })
+    }
+}
+
+impl UpdateArgs {
+    pub(super) fn keeps_vms(&self) -> bool {
+        self.options.vm.is_none()
+    }
+
+    pub(super) fn over(&self, old: ScheduleSpec) -> Result<ScheduleSpec, CliError> {
+        self.options.over(ScheduleSpec {
+            volume: self.to_volume.clone().unwrap_or(old.volume),
+            retention: Some(self.keep.over(old.retention.unwrap_or_default())?),
+            ..old
+        })
+    }
+}
+
+impl Options {
+    /// Omitted options keep their values from `old`.
+    fn over(&self, old: ScheduleSpec) -> Result<ScheduleSpec, CliError> {
+        let list = |given: &Option<Vec<String>>, old: Vec<String>| -> Vec<String> {
+            let names = given.as_ref().unwrap_or(&old).iter().map(|it| it.trim());
+            names
+                .filter(|it| !it.is_empty())
+                .map(str::to_owned)
+                .collect()
+        };
+        let times = TimeArgs {
+            every: self.every.or(Some(old.every_s)),
+            at: self.at.unwrap_or(old.offset_s % DAY_S),
+            on: self.on,
+        };
+        let (every_s, offset_s) = times.interval_and_offset_s()?;
+        let kept_days_s = self.on.map_or(old.offset_s / DAY_S * DAY_S, |_| 0);
+        Ok(ScheduleSpec {
+            vms: list(&self.vm, old.vms),
+            tags: list(&self.tag, old.tags),
+            all_vms: self.all_vms.unwrap_or(old.all_vms),
+            excluded_disks: list(&self.exclude_disk, old.excluded_disks),
+            every_s,
+            offset_s: offset_s.saturating_add(kept_days_s),
+            time_zone: self.time_zone.clone().unwrap_or(old.time_zone),
+            verify_every_s: self.verify_every.unwrap_or(old.verify_every_s),
+            bandwidth_max_bytes_s: self.bandwidth.unwrap_or(old.bandwidth_max_bytes_s),
+            compress: self.compress.unwrap_or(old.compress),
+            ..old
+        })
+    }
+}
+
+/// The options that define a schedule, as a user would type them.
+pub(super) fn as_options(spec: &ScheduleSpec) -> Vec<String> {
+    let mut options = Vec::new();
+    for (flag, values) in [
+        ("vm", &spec.vms),
+        ("tag", &spec.tags),
+        ("exclude-disk", &spec.excluded_disks),
+    ] {
+        options.extend(values.iter().map(|value| format!("--{flag} {value}")));
+    }
+    let (keep, minutes) = (
+        spec.retention.unwrap_or_default(),
+        spec.offset_s % DAY_S / 60,
+    );
+    let day = WEEKDAYS[(spec.offset_s % WEEK_S / DAY_S) as usize];
+    let rate = output::bytes(spec.bandwidth_max_bytes_s).replace(' ', "");
+    let verification = interval(spec.verify_every_s);
+    let single = [
+        (spec.all_vms, "--all-vms".to_owned()),
+        (true, format!("--to-volume {}", spec.volume)),
+        (true, format!("--every {}", interval(spec.every_s))),
+        (
+            minutes > 0,
+            format!("--at {:02}:{:02}", minutes / 60, minutes % 60),
+        ),
+        (spec.every_s.is_multiple_of(WEEK_S), format!("--on {day}")),
+        (
+            !spec.time_zone.is_empty(),
+            format!("--time-zone {}", spec.time_zone),
+        ),
+        (
+            spec.verify_every_s > 0,
+            format!("--verify-every {verification}"),
+        ),
+        (
+            spec.bandwidth_max_bytes_s > 0,
+            format!("--bandwidth {rate}/s"),
+        ),
+        (spec.compress, "--compress".to_owned()),
+        (keep.last > 0, format!("--keep-last {}", keep.last)),
+        (keep.daily > 0, format!("--keep-daily {}", keep.daily)),
+        (keep.weekly > 0, format!("--keep-weekly {}", keep.weekly)),
+        (keep.monthly > 0, format!("--keep-monthly {}", keep.monthly)),
+    ];
+    options.extend(single.into_iter().filter(|it| it.0).map(|it| it.1));
+    options
+}
+
+/// The part of a request that needs the highest format level, and that level.
+pub(super) fn needed_level(request: &ScheduleSetRequest) -> Option<(&'static str, u32)> {
+    let spec = request.spec.as_ref()?;
+    let parts = [
+        (request.keep_absent_vms, "keeping a deleted VM", 5),
+        (spec.all_vms, "--all-vms", 5),
+        (!spec.excluded_disks.is_empty(), "--exclude-disk", 5),
+        (!spec.time_zone.is_empty(), "--time-zone", 5),
+        (spec.bandwidth_max_bytes_s > 0, "--bandwidth", 5),
+        (spec.compress, "--compress", 5),
+        (spec.verify_every_s > 0, "--verify-every", 4),
+    ];
+    parts.into_iter().find(|it| it.0).map(|it| (it.1, it.2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse<A: clap::Args>(options: &str) -> A {
+        let words = ["clusterctl", "nightly"]
+            .into_iter()
+            .chain(options.split(' '));
+        let matches = A::augment_args(clap::Command::new("clusterctl")).try_get_matches_from(words);
+        A::from_arg_matches(&matches.unwrap()).unwrap()
+    }
+
+    #[test]
+    fn an_update_changes_only_the_named_options() {
+        let options = "--tag prod --all-vms --exclude-disk db:1 --to-volume b --on sun --at 2:30 --time-zone Asia/Tokyo \
+            --verify-every 7d --bandwidth 10MiB/s --compress --keep-daily 7 --keep-monthly 6";
+        let old = parse::<SetArgs>(options).spec().unwrap();
+        assert_eq!(
+            parse::<SetArgs>(&as_options(&old).join(" "))
+                .spec()
+                .unwrap(),
+            old
+        );
+        for (change, expected) in [
+            ("--keep-weekly 4", ""),
+            ("--keep-daily 0", "--keep-daily 7"),
+            ("--at 04:00", "--at 02:30"),
+            ("--on mon", "--on sunday"),
+            ("--tag= --compress=false", "--tag prod --compress"),
+            ("--verify-every 0", "--verify-every 7d"),
+        ] {
+            let new = parse::<UpdateArgs>(change).over(old.clone()).unwrap();
+            let mut dropped = as_options(&old);
+            dropped.retain(|option| !as_options(&new).contains(option));
+            assert_eq!(dropped.join(" "), expected);
+        }
+    }
+}
