@@ -78,6 +78,8 @@ export const CONTROLS = {
   VmBackupCreate: ["pages/backups/dialogs", "BackupDialog"],
   VmBackupDelete: ["pages/backups/dialogs", "DeleteDialog"],
   VmBackupPrune: ["pages/backups/dialogs", "PruneDialog"],
+  VmBackupPurge: ["pages/backups/trash", "PurgeDialog"],
+  VmBackupUndelete: ["pages/backups/trash", "UndeleteDialog"],
   VmBackupVerify: ["pages/backups/dialogs", "VerifyDialog"],
   VmClone: ["pages/vm/lifecycle", "CloneDialog"],
   VmCreate: ["pages/vm/create/dialog", "CreateDialog"],

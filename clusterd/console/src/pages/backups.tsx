@@ -5,14 +5,16 @@ import { AddKeyButton, Keys } from "./backups/keys";
 import { AddScheduleButton, Schedules } from "./backups/schedules";
 import { AddSnapshotScheduleButton, SnapshotSchedules } from "./backups/snapshot-schedules";
 import { AllBackups } from "./backups/table";
+import { TrashedBackups } from "./backups/trash";
 
 const BACKUPS = href("backups");
 const SCHEDULES = href("backups", "schedules");
+const TRASH = href("backups", "trash");
 const KEYS = href("backups", "keys");
 const SNAPSHOTS = href("backups", "snapshot-schedules");
 
 export default function Backups({ path: [tab] }: PageProps) {
-  const current = [SCHEDULES, SNAPSHOTS, KEYS].find((it) => it === href("backups", tab ?? "")) ?? BACKUPS;
+  const current = [SCHEDULES, SNAPSHOTS, KEYS, TRASH].find((it) => it === href("backups", tab ?? "")) ?? BACKUPS;
   const add = current === SNAPSHOTS ? <AddSnapshotScheduleButton /> : <AddScheduleButton />;
   return (
     <Page
@@ -26,6 +28,7 @@ export default function Backups({ path: [tab] }: PageProps) {
           ["Schedules", SCHEDULES],
           ["Snapshot schedules", SNAPSHOTS],
           ["Keys", KEYS],
+          ["Trash", TRASH],
         ]}
         current={current}
       />
@@ -33,6 +36,7 @@ export default function Backups({ path: [tab] }: PageProps) {
       {current === SCHEDULES && <Schedules />}
       {current === SNAPSHOTS && <SnapshotSchedules />}
       {current === KEYS && <Keys />}
+      {current === TRASH && <TrashedBackups />}
     </Page>
   );
 }

@@ -61,6 +61,7 @@ function useCapacity() {
 function Figures({ status }: { status: Status }) {
   const { quorum, tolerates_one_loss } = status;
   const { memory_committed_mib, memory_mib, vcpus_committed, cpus } = useCapacity() ?? status;
+  const uncovered = status.vms_without_backup ?? 0;
   const tolerates = quorum && tolerates_one_loss;
   // The last reply of a node that has gone says nothing about the cluster's health now.
   const unknown = !reachable.value && { value: "Unknown", tone: "neutral" as const };
@@ -100,6 +101,9 @@ function Figures({ status }: { status: Status }) {
         }
       >
         {quorum ? `${status.migrations_active} migrating, ${status.migrations_queued} queued` : "States unknown"}
+      </Stat>
+      <Stat label="Not backed up" value={count(uncovered, "VM")} tone={uncovered > 0 ? "warn" : "ok"} {...unknown}>
+        <a href={href("backups", "schedules")}>In 8 days, to another volume</a>
       </Stat>
       <Stat
         label="Memory assigned"

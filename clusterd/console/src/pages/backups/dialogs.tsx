@@ -148,7 +148,7 @@ export function PruneDialog({ backup: { vm, volume } }: { backup: Backup }) {
     ONCE,
   );
   const removed = preview.data?.filter(({ verdict }) => verdict === "remove") ?? [];
-  const freed = bytes(removed.reduce((sum, backup) => sum + backup.file_bytes, 0));
+  const size = bytes(removed.reduce((sum, backup) => sum + backup.file_bytes, 0));
   const prune = async () =>
     followOperation(
       `Pruning the backups of ${vm}`,
@@ -169,7 +169,7 @@ export function PruneDialog({ backup: { vm, volume } }: { backup: Backup }) {
       {preview.error && <ErrorNotice error={preview.error} />}
       {preview.data && (
         <Notice tone={removed.length > 0 ? "warn" : "info"}>
-          This removes {removed.length} of {count(preview.data.length, "backup")} and frees {freed}.
+          This removes {removed.length} of {count(preview.data.length, "backup")} with {size} of data.
         </Notice>
       )}
     </FormDialog>
@@ -187,7 +187,7 @@ export function DeleteDialog({ backup: { name, volume } }: { backup: Backup }) {
       command={clusterctl("backup delete", [name], { volume })}
       onSubmit={async () => followOperation(`Deletion of ${name}`, await call("VmBackupDelete", request))}
     >
-      <p>This removes the backup from {volume}. It cannot be restored afterwards.</p>
+      <p>This removes the backup from {volume}. It can be restored only if the cluster's trash is on.</p>
       <p>All other backups stay restorable: files that they are based on remain until the last of them is removed.</p>
     </FormDialog>
   );

@@ -10,14 +10,14 @@ export type Backup = Schema<"VmBackupView"> & { volume: string };
 const REFRESH = { on: ["operation.", "volume."], everyMs: 60_000 };
 
 /** One unreachable volume does not hide the backups on the others. */
-export function useBackups(vm = "") {
+export function useBackups(vm = "", trashed = false) {
   const load = async (signal: AbortSignal) => {
     const backups: Backup[][] = [];
     const failures: { volume: string; error: Error }[] = [];
     const search = async (volume: string) => {
       try {
         const found = await allPages(async (page_token) => {
-          const reply = await call("VmBackupList", { query: { from: volume, vm, page_token }, signal });
+          const reply = await call("VmBackupList", { query: { from: volume, vm, trashed, page_token }, signal });
           return [reply.backups, reply.next_page];
         });
         backups.push(found.map((backup) => ({ ...backup, volume })));
@@ -29,5 +29,5 @@ export function useBackups(vm = "") {
     await Promise.all(volumes.filter(holdsFiles).map(({ name }) => search(name)));
     return { backups: backups.flat(), failures };
   };
-  return useLoad(`backups ${vm}`, load, REFRESH);
+  return useLoad(`${trashed ? "trashed " : ""}backups ${vm}`, load, REFRESH);
 }

@@ -5,11 +5,11 @@ import { ONCE, useLoad, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { count, duration } from "../../lib/format";
-import { durationText, parseDuration, parseList } from "../../lib/parse";
+import { durationText, parseDuration, parseList, parseSize, sizeText } from "../../lib/parse";
 import { Badge, ObjectLink, Tags, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { DurationField, FieldRow, TextField, useForm } from "../../ui/form";
+import { CheckField, DurationField, FieldRow, SizeField, TextField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
@@ -45,7 +45,7 @@ const COLUMNS: Column<Schedule>[] = [
     cell: ({ spec }) =>
       spec && (
         <>
-          {spec.vms.join(", ")} {spec.tags.length > 0 && <Tags tags={spec.tags} />}
+          {spec.all_vms ? "All VMs" : spec.vms.join(", ")} {spec.tags.length > 0 && <Tags tags={spec.tags} />}
         </>
       ),
   },
@@ -83,6 +83,10 @@ export function Schedules() {
   const damage = (query.data?.schedules ?? []).flatMap(({ name, results }) =>
     results.filter((it) => it.verify_error).map(({ vm, verify_error }) => `${vm} (${name}): ${verify_error}`),
   );
+  const warnings = (query.data?.schedules ?? []).flatMap(({ name, warnings }) =>
+    warnings.map((warning) => `${name}: ${warning}`),
+  );
+  const uncovered = query.data?.vms_without_backup ?? [];
   const empty = (
     <Empty icon={CalendarClock} title="No schedules">
       A schedule backs VMs up regularly, and removes its own old backups.
@@ -100,6 +104,11 @@ export function Schedules() {
           {damage.slice(0, FAILURES_SHOWN).join("\n")}
         </Notice>
       )}
+      {warnings.length > 0 && (
+        <Notice tone="warn" title="Check these schedules">
+          {warnings.slice(0, FAILURES_SHOWN).join("\n")}
+        </Notice>
+      )}
       <Card flush>
         <Loaded query={query}>
           {({ schedules }) => (
@@ -107,6 +116,11 @@ export function Schedules() {
           )}
         </Loaded>
       </Card>
+      {uncovered.length > 0 && (
+        <Notice tone="warn" title="No recent backup on another volume">
+          {uncovered.join(", ")}
+        </Notice>
+      )}
     </>
   );
 }
@@ -126,8 +140,10 @@ const loadVms = (signal: AbortSignal) =>
     return [page.vms, page.next_page];
   });
 
-function warningOf({ vms, tags, volume }: { vms: string[]; tags: string[]; volume: string }, all: Schema<"VmView">[]) {
-  const covered = all.filter(({ name, spec }) => vms.includes(name) || spec?.tags.some((tag) => tags.includes(tag)));
+function warningOf({ all_vms, vms, tags, volume }: Schema<"ScheduleSpec">, all: Schema<"VmView">[]) {
+  const covered = all.filter(
+    ({ name, spec }) => all_vms || vms.includes(name) || spec?.tags.some((tag) => tags.includes(tag)),
+  );
   const exposed = covered.filter(({ spec }) => spec?.disks.some((disk) => disk.volume === volume)).length;
   const unusedTags = tags.filter((tag) => !covered.some(({ spec }) => spec?.tags.includes(tag)));
   const warnings = [
@@ -147,6 +163,11 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     tags: old?.tags.join(", ") ?? "",
     volume: old?.volume ?? "",
     times: timesOf(old),
+    all: old?.all_vms ?? false,
+    excluded: old?.excluded_disks.join(", ") ?? "",
+    zone: old?.time_zone ?? "",
+    bandwidth: old?.bandwidth_max_bytes_s ? sizeText(old.bandwidth_max_bytes_s) : "",
+    compress: old?.compress ?? false,
     verify: old?.verify_every_s ? durationText(old.verify_every_s) : "",
     retention: old?.retention ?? { last: 0, daily: 7, weekly: 4, monthly: 0 },
   });
@@ -158,13 +179,25 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     ...calendarOf(times),
     retention,
     verify_every_s: parseDuration(values.verify) ?? 0,
+    all_vms: values.all,
+    excluded_disks: parseList(values.excluded),
+    time_zone: values.zone.trim(),
+    bandwidth_max_bytes_s: parseSize(values.bandwidth) ?? 0,
+    compress: values.compress,
   };
+  const selectsOthers = body.all_vms || body.tags.length > 0;
+  const absent = schedule?.absent_vms.join(", ");
   const vms = useLoad("vms", loadVms, ONCE).data;
   const command = clusterctl("backup schedule set", [name || "NAME"], {
     vm: body.vms,
     tag: body.tags,
     "to-volume": body.volume || "VOLUME",
+    "all-vms": body.all_vms,
+    "exclude-disk": body.excluded_disks,
     ...timesFlags(times),
+    "time-zone": body.time_zone,
+    bandwidth: values.bandwidth.replaceAll(" ", ""),
+    compress: body.compress,
     "verify-every": values.verify.replaceAll(" ", ""),
     ...retentionFlags(retention),
   });
@@ -189,10 +222,18 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
         <VolumeField label="Destination volume" volumes={volumes} {...field("volume")} />
       </FieldRow>
       <FieldRow>
-        <TextField label="VMs" placeholder="db, web-1" required={body.tags.length === 0} {...field("vms")} />
+        <TextField label="VMs" placeholder="db, web-1" required={!selectsOthers} {...field("vms")} />
         <TextField label="And all VMs with these tags" placeholder="prod" {...field("tags")} />
       </FieldRow>
-      <TimesFields {...field("times")} />
+      {absent && <Notice tone="warn">Saving removes these deleted or moved VMs from the schedule: {absent}</Notice>}
+      <CheckField label="All VMs, including future ones" {...field("all")} />
+      <TimesFields zone={body.time_zone} {...field("times")} />
+      <FieldRow>
+        <TextField label="Time zone" placeholder="UTC" hint="Such as Europe/Berlin." {...field("zone")} />
+        <TextField label="Excluded disks" hint="Such as db:1. Disks count from 0." {...field("excluded")} />
+        <SizeField label="Bandwidth per second" placeholder="Unlimited" {...field("bandwidth")} />
+      </FieldRow>
+      <CheckField label="Compress" hint="Encrypted backups cannot be compressed." {...field("compress")} />
       <RetentionFields {...field("retention")} />
       <DurationField
         label="Verify every"

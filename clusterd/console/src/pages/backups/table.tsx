@@ -96,7 +96,7 @@ export function VmBackups({ vm }: { vm: Vm }) {
   );
 }
 
-function Failures({ query }: { query: ReturnType<typeof useBackups> }) {
+export function Failures({ query }: { query: ReturnType<typeof useBackups> }) {
   return (
     <>
       {query.data?.failures.map(({ volume, error }) => (
@@ -148,8 +148,9 @@ function columns(exists: (vm: string) => boolean): Column<Backup>[] {
     {
       title: "Consistency",
       kind: "text",
-      cell: ({ problem, quiesced }) => {
-        if (!problem) return quiesced ? "File systems frozen" : "Crash-consistent";
+      cell: ({ problem, quiesced, excluded_disks }) => {
+        const excluded = excluded_disks.map((disk) => `, without disk ${disk}`).join("");
+        if (!problem) return (quiesced ? "File systems frozen" : "Crash-consistent") + excluded;
         return (
           <span title={problem}>
             <Badge tone="bad">Damaged</Badge> {problem}

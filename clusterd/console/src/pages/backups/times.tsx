@@ -24,8 +24,8 @@ const TIME = /^([01]?\d|2[0-3]):([0-5]\d)$/;
 const timeOf = (offsetS: number) => new Date(offsetS * 1000).toISOString().slice(11, 16);
 const dayOf = (offsetS: number) => WEEKDAYS[Math.floor(offsetS / DAY_S) % WEEKDAYS.length] ?? "";
 
-export function describeInterval({ every_s, offset_s }: Calendar): string {
-  const time = `at ${timeOf(offset_s)} UTC`;
+export function describeInterval({ every_s, offset_s, time_zone }: Calendar & { time_zone?: string }): string {
+  const time = `at ${timeOf(offset_s)} ${time_zone || "UTC"}`;
   if (every_s === DAY_S) return `Daily ${time}`;
   if (every_s === WEEK_S) return `${label(dayOf(offset_s))}s ${time}`;
   return `Every ${duration(every_s * 1000)}`;
@@ -54,7 +54,7 @@ export const timesFlags = (times: Times) => ({
   on: isWeekly(times) && times.day,
 });
 
-export function TimesFields({ value: times, onChange }: Binding<Times>) {
+export function TimesFields({ value: times, onChange, zone }: Binding<Times> & { zone?: string }) {
   const field = (key: keyof Times): Binding<string> => ({
     value: times[key],
     onChange: (value) => onChange({ ...times, [key]: value }),
@@ -65,7 +65,7 @@ export function TimesFields({ value: times, onChange }: Binding<Times>) {
       {isWeekly(times) && <SelectField label="Day" options={WEEK} {...field("day")} />}
       <TextField
         required
-        label="Time (UTC)"
+        label={`Time (${zone || "UTC"})`}
         problem={!TIME.test(times.at) && "Enter a time from 00:00 to 23:59."}
         {...field("at")}
       />
