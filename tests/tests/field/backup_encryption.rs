@@ -10,7 +10,7 @@ use super::backups::{back_up, one_node};
 use super::operations::{contents, json, stopped_vm, text};
 
 /// Creates a key file, and returns its path and the key's ID.
-async fn create_key(cluster: &TestCluster, file: &Path) -> anyhow::Result<(String, String)> {
+pub async fn create_key(cluster: &TestCluster, file: &Path) -> anyhow::Result<(String, String)> {
     let file = file.display().to_string();
     let created = json(cluster, &format!("backup key create {file}")).await?;
     Ok((file, text(&created, "id").to_owned()))

@@ -8,6 +8,7 @@ mod audit;
 mod backed_disks;
 mod backup_encryption;
 mod backup_files;
+mod backup_repositories;
 mod backups;
 mod bridges;
 mod clocks;

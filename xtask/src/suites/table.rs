@@ -46,6 +46,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/cluster::observability",
         "!tests/tests/cluster::smp",
         "!tests/tests/field::backed_disks",
+        "!tests/tests/field::backup_repositories",
         "!tests/tests/field::bridges",
         "!tests/tests/field::clocks",
         "!tests/tests/field::compat::file_records",

@@ -316,7 +316,7 @@ pub const SETTINGS: &[Setting] = settings! {
         hint: "After the node's last loss.",
     }
     trash_retention_s in Recovery(5) {
-        meaning: "How long deleted disks stay in the trash, from which they can be restored.",
+        meaning: "How long deleted disks and backups stay in the trash, from which they can be restored.",
         details: "A change also applies to the disks that are already there. With 0, disks are deleted immediately. In a \
                   cluster created by an earlier release, it is 0 until you set it.",
         allowed: Allowed::Range(0, 31_536_000),

@@ -1,3 +1,4 @@
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::*;
@@ -19,7 +20,8 @@ async fn a_compressed_chain_equals_a_plain_one() {
     const SECOND_TABLE: u64 = 512 << 20;
     let (size_bytes, last) = (SECOND_TABLE + BLOCK_BYTES + 512, SECOND_TABLE + BLOCK_BYTES);
     let directory = tempfile::tempdir().unwrap();
-    let (mut results, mut files, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut results, mut sizes) = (Vec::new(), Vec::new());
+    let mut files: Vec<PathBuf> = Vec::new();
     for (day, compresses) in [(1, false), (3, true)] {
         let repository = Arc::new(repository(directory.path()).with_compression(compresses));
         let extents = vec![

@@ -13,6 +13,7 @@ use tests::pc::WORKER_DISK;
 
 use super::command_line::Programs;
 use super::script::stop_clusterd;
+use crate::backup_encryption::create_key;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// A Linux guest on QEMU.
@@ -48,6 +49,14 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     guests_work(&cluster).await?;
     let old_level = level(&cluster).await?;
     let old_revision = hardware_revision(&cluster).await?;
+    let (local, mut key_id) = (tempfile::tempdir()?, None);
+    if old_level == 4 {
+        let (key, id) = create_key(&cluster, &local.path().join("key")).await?;
+        cluster
+            .does(&format!("backup key add {key} --volume vol-a"))
+            .await?;
+        key_id = Some(id);
+    }
 
     // A mixed cluster migrates in both directions and cannot be finalized.
     install(&mut cluster, "n2", &new).await?;
@@ -82,7 +91,18 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     if old_level < 5 {
         cluster.refuses("node cordon n1", "E-LEVEL").await?;
     }
+    let record = cluster
+        .local
+        .nfs_root()
+        .join(".baton-vm-backups/.repository.json");
+    ensure!(!record.exists());
     cluster.does("-y cluster upgrade finalize").await?;
+    if let Some(id) = key_id {
+        let written = wait_until("the key record", async || {
+            Ok(fs::read_to_string(&record).ok())
+        });
+        ensure!(written.await?.contains(&id));
+    }
     cluster.does("node cordon n1").await?;
     ensure!(level(&cluster).await? == cluster_model::LEVELS.newest);
 
