@@ -118,13 +118,16 @@ impl Host {
         &self,
         state: &cluster_model::ClusterState,
         volume: VolumeId,
+        replaces: bool,
     ) -> Result<(), space::Shortage> {
         let probe = self
             .volume_probes
             .borrow()
             .get(&volume)
             .map(|it| (it.size_bytes, it.free_bytes));
-        probe.map_or(Ok(()), |probe| space::check(state, volume, probe, 0, false))
+        probe.map_or(Ok(()), |probe| {
+            space::check(state, volume, probe, 0, replaces)
+        })
     }
 }
 

@@ -19,7 +19,6 @@ mod vms;
 mod workflows;
 
 use self::table::Leveled;
-pub use crate::feature_levels::BLANK_TEST_DISKS;
 use crate::feature_levels::HARDWARE_REVISION_5;
 pub use crate::feature_levels::TEMPLATES;
 pub use crate::feature_levels::UUID_LOOKUP;
@@ -33,6 +32,7 @@ pub use crate::feature_levels::{
     STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, TRASH, UNIQUE_FILE_NAMES, USED_TRANSPORTS,
     WATCHDOGS,
 };
+pub use crate::feature_levels::{BLANK_TEST_DISKS, FILE_RECORDS};
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, HardwareRevision, Node, VolumeKind};

@@ -34,6 +34,8 @@ impl SnapshotHistory {
             .snapshots
             .iter()
             .filter(|it| snapshots.iter().all(|kept| kept.id != it.id));
+        let is_pending =
+            vm.reverts_to.or(vm.resumes_from).is_some() || snapshots.iter().any(|it| !it.is_made());
         Some(SnapshotHistory {
             count,
             disks: vm
@@ -45,10 +47,7 @@ impl SnapshotHistory {
                 .flat_map(|it| &it.files)
                 .map(|it| it.path.clone())
                 .collect(),
-            token: snapshots
-                .iter()
-                .any(|it| !it.is_made())
-                .then_some(vm.ownership.token),
+            token: (is_pending && vm.ownership.owner.is_none()).then_some(vm.ownership.token),
             snapshots,
             reverts_to: vm.reverts_to,
             revert_begun: vm.revert_begun,
@@ -69,15 +68,25 @@ impl SnapshotHistory {
         files: &BTreeMap<VolumeId, ListedFiles>,
     ) -> Option<VolumeChange> {
         let snapshots = self.intact(state, vm, files).unwrap_or_default();
+        // A definition can lag, so a later owner may have completed the revert and written more.
+        let tokens = vm.disks.iter().filter_map(|disk| {
+            Some(
+                files
+                    .get(&state.volume_named(&disk.volume)?.id)?
+                    .get(&disk.path)?
+                    .1,
+            )
+        });
+        let is_unclaimed = tokens.max() <= self.token;
         let can_revert = self
             .reverts_to
-            .is_none_or(|id| snapshots.iter().any(|it| it.id == id));
+            .is_none_or(|id| is_unclaimed && snapshots.iter().any(|it| it.id == id));
         can_revert.then(|| VolumeChange::RecoverVm {
             vm: Box::new(vm.clone()),
             snapshots,
             reverts_to: self.reverts_to,
             revert_begun: self.revert_begun,
-            resumes_from: self.resumes_from,
+            resumes_from: self.resumes_from.filter(|_| is_unclaimed),
         })
     }
 

@@ -5,7 +5,7 @@ use crate::ids::{MigrationId, Name, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::operations::{ImageSource, SourceFiles, Task};
-use crate::replicated::state::{ClusterState, Disk, DiskSource, DiskSpec};
+use crate::replicated::state::{ClusterState, Disk, DiskSource, DiskSpec, ImageChange};
 
 /// More than a copy writes between two checks.
 const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
@@ -45,9 +45,9 @@ pub fn check(
     let reserve_bytes =
         trash_bytes.min(GUEST_RESERVE_BYTES_MAX) + if has_trash { trash_bytes } else { 0 };
     let needed_bytes = data_bytes.saturating_add(reserve_bytes);
-    let fits = needed_bytes <= free_bytes.saturating_add(trash::pending_bytes(state, volume));
+
     // Some servers report no size.
-    if fits || size_bytes == 0 || state.settings.skip_space_check {
+    if needed_bytes <= free_bytes || size_bytes == 0 || state.settings.skip_space_check {
         return Ok(());
     }
     Err(Shortage {
@@ -82,6 +82,10 @@ pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
                         .collect()
                 })
         }
+        Command::Image {
+            change: ImageChange::Begin { volume, .. },
+            ..
+        } => Some(vec![of_unknown_size(*volume)]),
         Command::Operation(command) => match &**command {
             OperationCommand::Start { task, .. } => of_task(state, task),
             _ => None,
@@ -126,13 +130,17 @@ fn of_task(state: &ClusterState, task: &Task) -> Option<Vec<Demand>> {
                 of_file(state, disks(vm)?.nth(*disk as usize)?, *volume)
             }
             ImageSource::Moved => of_image(state, name, *volume)?,
-            ImageSource::Url { .. } => Demand {
-                volume: *volume,
-                sources: Vec::new(),
-                bytes_max: 0,
-            },
+            ImageSource::Url { .. } => of_unknown_size(*volume),
         }]),
         _ => None,
+    }
+}
+
+fn of_unknown_size(volume: VolumeId) -> Demand {
+    Demand {
+        volume,
+        sources: Vec::new(),
+        bytes_max: 0,
     }
 }
 

@@ -67,7 +67,7 @@ pub fn reserve_bytes(size_bytes: u64) -> u64 {
 }
 
 /// The most that the deletions in progress can free.
-pub(super) fn pending_bytes(state: &ClusterState, volume: VolumeId) -> u64 {
+fn pending_bytes(state: &ClusterState, volume: VolumeId) -> u64 {
     let pending = (state.leftovers.values()).filter(|file| file.volume == volume && !file.keep);
     pending.map(|file| file.size_bytes).sum()
 }

@@ -51,7 +51,7 @@ impl Executor {
             if self.skips_fill || !state.may_continue_fill(record) {
                 return Ok(());
             }
-            context.host.check_space(&state, disk.volume)?;
+            context.host.check_space(&state, disk.volume, false)?;
             let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
             let step = broker.fill_part(&state, (vm, disk), writer, token, offset);
             next = broker.renewing(&context.lease, writer, step).await?;

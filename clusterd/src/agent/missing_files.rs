@@ -6,6 +6,7 @@ use cluster_model::{ClusterState, Disk, Vm};
 
 use super::executor::Executor;
 use super::step_error::StepError;
+use crate::host::volume_files::VolumeFiles;
 
 impl Executor {
     /// Fails a revert that lacks a file, before it changes a disk. The broker would take the file for one that a merge
@@ -44,8 +45,37 @@ impl Executor {
         };
         match self.context.host.broker.missing_file(&self.state, vm).await {
             Ok(Some(file)) => Failure::new(failure.kind, advice(&self.state, vm, &file)),
-            Ok(None) | Err(_) => failure,
+            Ok(None) => match self.missing_image(vm).await {
+                Some(advice) => Failure::new(failure.kind, advice),
+                None => failure,
+            },
+            Err(_) => failure,
         }
+    }
+
+    async fn missing_image(&self, vm: &Vm) -> Option<String> {
+        for disk in &vm.disks {
+            let Some(name) = disk.backing.as_ref().map(|it| &it.image) else {
+                continue;
+            };
+            let image = self.state.images.get(name)?;
+            let files = VolumeFiles::new(
+                &self.context.host.broker,
+                &self.state,
+                self.state.volumes.get(&image.volume)?,
+            );
+            if files
+                .disk_bytes(&image.path)
+                .await
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+            {
+                return Some(format!(
+                    "the file {} of image {name} is missing; import the same contents again: clusterctl image import FILE --name {name}",
+                    image.path
+                ));
+            }
+        }
+        None
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) async fn fill(attempt: &Attempt, vm: VmId) -> Result<Report, Fault> {
             continue;
         };
         failpoint::reach("fill.before_step").await?;
-        let space = member.host.check_space(&member.state(), disk.volume);
+        let space = member.host.check_space(&member.state(), disk.volume, false);
         space.map_err(|shortage| Fault::Transient(format!("the fill is paused: {shortage}")))?;
         let map = disk.map_file().ok_or_else(Fault::superseded)?;
         let reply = monitor.fill_disk(token, map.path).await;

@@ -27,9 +27,11 @@ pub(super) async fn shortage(attempt: &Attempt) -> Fault {
             Task::Backup { to, .. } => to.filter(has_disks),
             _ => None,
         };
+        let replaces =
+            matches!(&operation.task, Task::Restore { options, .. } if options.replaces.is_some());
         let files = operation.files.iter().filter(|file| !file.complete);
         for volume in files.map(|file| file.volume).chain(backups) {
-            if let Err(shortage) = attempt.member.host.check_space(&state, volume) {
+            if let Err(shortage) = attempt.member.host.check_space(&state, volume, replaces) {
                 return Fault::permanent("E-STORAGE", shortage.to_string());
             }
         }

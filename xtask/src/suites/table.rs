@@ -126,6 +126,7 @@ pub const ALONE: Patterns = &[
     // Each row expects one outcome, which a stall of 1.5 s would change.
     "tests/tests/cluster::cutover_failures::aborted_migration_stays_on_the_source",
     "tests/tests/cluster::cutover_failures::committed_cutover_survives_failures",
+    "tests/tests/cluster::cutover_failures::every_row_holds_on_qemu_too_with_tcp",
     "tests/tests/cluster::cutover_failures::lost_memory_restarts_the_vm_once",
     "tests/tests/cluster::linux_guest",
     "tests/tests/cluster::network",

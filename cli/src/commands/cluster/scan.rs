@@ -1,6 +1,7 @@
 //! `clusterctl cluster recover`: recreates the VMs whose disks are on a volume. It uses the definitions that are stored beside
 //! the disks, and for other files it goes by their names.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
@@ -116,8 +117,8 @@ impl Args {
 
 /// The result of a scan.
 struct Scan {
-    /// The names of the images to register, by file.
-    images: BTreeMap<String, String>,
+    /// The files and names of the images to register. Of those that had the same name, the newest comes first and gets it.
+    images: BTreeSet<(Reverse<u32>, String, String)>,
     /// The VMs to recreate, by name.
     found: BTreeMap<String, VmDefinition>,
     /// The files that belong to existing VMs, each with the reason.
@@ -130,7 +131,7 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
     let mut unattached = BTreeMap::new();
     let mut files = volume::files(connection, &args.scan).await?;
     let mut other_owners = BTreeSet::new();
-    let (mut images, mut incomplete) = (BTreeMap::new(), BTreeSet::new());
+    let (mut images, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
     let stored = proto::pages::all(async |page| {
         let name = args.scan.clone();
         let request = VolumeFilesRequest {
@@ -141,7 +142,12 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
         };
         let reply = connection.api.volume_files(request).await?.into_inner();
         other_owners.extend(reply.other_owners);
-        images.extend(reply.images.into_iter().map(|it| (it.path, it.vm)));
+        images.extend(
+            reply
+                .images
+                .into_iter()
+                .map(|it| (Reverse(it.token), it.path, it.vm)),
+        );
         incomplete.extend(reply.incomplete);
         unattached.extend(reply.unattached.into_iter().map(|it| (it.path, it.vm)));
         Ok::<_, CliError>((reply.definitions, reply.next_page))
@@ -179,17 +185,21 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
         );
         skipped.push((path, why));
     }
-    files.retain(|file| {
- let (volume, path) = (&args.scan, &file.path);
- let why = match file.state() {
-  _ if images.contains_key(path) => return false,
-  _ if incomplete.contains(path) => format!("an unfinished copy has left it; to delete it: clusterctl volume delete-file {volume} {path}"),
-  FileState::Unknown | FileState::Kept if disk_files::is_image(path) => "it is named like an image, but has no record; import its source, or a copy of it: clusterctl image import FILE".to_owned(),
-  _ => return true,
- };
- skipped.push((path.clone(), why));
- false
-});
+    files.retain(|file| images.iter().all(|(_, path, _)| *path != file.path));
+    for VolumeFile { path, .. } in files.extract_if(.., |it| incomplete.contains(&it.path)) {
+        let why = format!(
+            "an unfinished copy was writing it; to use it anyway: clusterctl volume retain {} {path}",
+            args.scan
+        );
+        skipped.push((path, why));
+    }
+    let is_image = |it: &mut VolumeFile| {
+        matches!(it.state(), FileState::Unknown | FileState::Kept) && disk_files::is_image(&it.path)
+    };
+    for file in files.extract_if(.., is_image) {
+        let why = "it is named like an image, but has no record; import its source, or a copy of it: clusterctl image import FILE";
+        skipped.push((file.path, why.to_owned()));
+    }
     let mut groups = disk_files::group(files);
     for (vm, former) in existing.iter().filter_map(|vm| groups.remove_entry(vm)) {
         for file in former.disks.into_iter().chain(former.nvram) {
@@ -279,7 +289,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         vec![name.clone(), paths.join(", "), output::bytes(bytes), boot]
     };
     if c.output == Format::Table {
-        for (path, name) in &images {
+        for (_, path, name) in &images {
             output::text(format!("found the image {name} in {path}"))?;
         }
         if found.is_empty() && images.is_empty() {
@@ -296,7 +306,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
     let mut registered = Vec::new();
-    for (number, (path, name)) in images.into_iter().enumerate() {
+    for (number, (_, path, name)) in images.into_iter().enumerate() {
         let request = VolumeFileLeaveRequest {
             change: c.change_of(&format!("image.{number}")),
             volume: args.scan.clone(),

@@ -18,7 +18,7 @@ use crate::replicated::limits::{DISK_BYTES, FIRMWARE_BYTES_MAX, SECTOR_BYTES};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ImageFault;
-use crate::replicated::state::{Backing, TrashOrigin};
+use crate::replicated::state::{Backing, TrashOrigin, Trashed};
 use crate::replicated::state::{
     Bus, ClusterState, Image, ImageChange, ImageKind, LEFTOVERS_MAX, Leftover, Liveness,
     QemuConfig, Vm, Volume,
@@ -210,6 +210,8 @@ impl ClusterState {
             tags: Default::default(),
             backing: None,
         };
+        left.retained =
+            (keep && is_restorable).then(|| Box::new(Trashed::new(entry.index, origin.clone())));
         left.move_to_trash(self.trash_record(entry, origin).filter(|_| is_restorable));
         self.leftovers
             .insert(Leftover::key(left.volume, &left.path), left);

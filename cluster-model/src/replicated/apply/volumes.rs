@@ -234,8 +234,10 @@ impl ClusterState {
             .leftovers
             .values()
             .filter(|it| it.volume == volume && it.keep && it.trash.is_none());
-        if let Some(file) = kept.find(|it| self.level >= FILE_RECORDS && it.backing.is_some())
-            && !self.is_unreachable(volume)
+        if let Some(file) = kept.find(|it| {
+            self.level >= FILE_RECORDS
+                && (it.backing.is_some() || self.adopted_map(volume, &it.path).is_some())
+        }) && !self.is_unreachable(volume)
         {
             return super::specs::bad(
                 text!(FieldVolume),

@@ -253,7 +253,7 @@ impl OperationsService {
         };
         let freed = self
             .admin
-            .free_names(&change, &definition_of(existing, &target), request.dry_run)
+            .free_names(&change, &definition_of(existing, &target), true)
             .await?;
         reply.purged = freed.iter().flat_map(|(names, _)| names).cloned().collect();
         let mut changes_definition = true;
@@ -276,6 +276,11 @@ impl OperationsService {
         }
         if (!changes_definition && sizes.is_empty()) || (request.dry_run && freed.is_some()) {
             return Ok(reply);
+        }
+        if freed.is_some() {
+            self.admin
+                .free_names(&change, &definition_of(existing, &target), false)
+                .await?;
         }
         let task = Task::Apply {
             existing: existing.map(|vm| (vm.id, vm.defined)),

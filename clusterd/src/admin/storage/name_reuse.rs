@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_model::access::{CallerIdentity, Role};
 use cluster_model::replicated::command::TrashCommand;
-use cluster_model::replicated::state::split_map_path;
+use cluster_model::replicated::state::{Definition, TrashOrigin, split_map_path};
 use cluster_model::storage::{space, trash};
-use cluster_model::{ClusterState, Command, Envelope, Leftover, LogIndex, RequestId};
+use cluster_model::{ClusterState, Command, Envelope, Leftover, LogIndex, Name, RequestId};
 use tonic::Status;
 
 use crate::admin::AdminService;
@@ -17,19 +18,25 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl AdminService {
     /// Deletes the files in the trash whose names a command needs, if nothing else would refuse it. Returns their names,
-    /// and the state without them. A team cannot see the trash, and deletes nothing.
+    /// and the state without them.
     pub(in crate::admin) async fn free_names(
         &self,
         change: &ChangeRequest<'_>,
         command: &Command,
         dry_run: bool,
     ) -> Result<Option<(Vec<String>, ClusterState)>, Status> {
-        let (Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. }) = command else {
+        let (Command::CreateVm { name, disks, .. } | Command::DefineVm { name, disks, .. }) =
+            command
+        else {
             return Ok(None);
         };
         let state = self.cluster_state()?;
         let files = trash::in_the_way(&state, disks);
-        if files.is_empty() || change.principal.narrowed_to().is_some() {
+        if files.is_empty()
+            || !files
+                .iter()
+                .all(|file| may_displace(change.principal.who(), name, file))
+        {
             return Ok(None);
         }
         let is_deleted = |left: &Leftover| {
@@ -85,5 +92,20 @@ impl AdminService {
         let deleted = states.wait_for(|state| !state.leftovers.values().any(is_deleted));
         let _ = tokio::time::timeout(DELETION_TIMEOUT, deleted).await;
         Ok(Some((names, freed)))
+    }
+}
+
+/// Only an administrator may empty the trash. Others may replace a VM of the same name that they could have purged.
+fn may_displace(who: &CallerIdentity, vm: &Name, file: &Leftover) -> bool {
+    let is_own = |definition: &Definition| {
+        who.narrowed_to()
+            .is_none_or(|tags| !tags.is_disjoint(&definition.spec.tags))
+    };
+    match file.deletion().map(|it| &it.origin) {
+        _ if who.role() >= Some(Role::Admin) && who.narrowed_to().is_none() => true,
+        Some(TrashOrigin::DeletedVm { definition, .. }) => {
+            file.of == vm.as_str() && is_own(definition)
+        }
+        _ => false,
     }
 }

@@ -31,6 +31,31 @@ impl AdminService {
         if demands.is_empty() || self.answered(change)?.is_some() {
             return Ok(());
         }
+        let Err(shortage) = self.check_demands(change, demands.clone(), replaces).await else {
+            return Ok(());
+        };
+        // A script may have just deleted files to make room.
+        let is_deleting = |state: &ClusterState| {
+            state
+                .leftovers
+                .values()
+                .any(|file| !file.keep && demands.iter().any(|it| it.volume == file.volume))
+        };
+        if !is_deleting(&self.state()) {
+            return Err(shortage);
+        }
+        let mut states = self.backend.state();
+        let _ =
+            tokio::time::timeout(CHECK_TIMEOUT, states.wait_for(|state| !is_deleting(state))).await;
+        self.check_demands(change, demands, replaces).await
+    }
+
+    async fn check_demands(
+        &self,
+        change: &ChangeRequest<'_>,
+        demands: Vec<Demand>,
+        replaces: bool,
+    ) -> Result<(), Status> {
         let state = self.state();
         let check = async {
             let mut totals: BTreeMap<VolumeId, u64> = BTreeMap::new();

@@ -129,10 +129,7 @@ impl ClusterState {
                 return bad(text!(ImageDiffers, name));
             }
             let keep = old.fault != Some(ImageFault::Missing) && self.active_reader(&old).is_some();
-            self.leave_image(entry, name, true)?;
-            self.leftovers
-                .entry(Leftover::key(old.volume, &old.path))
-                .and_modify(|it| it.keep = keep);
+            self.leave_image(entry, name, keep)?;
             image.kind = old.kind;
         }
         let token = image.token;

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cluster_model::feature_levels::FILE_RECORDS;
+use cluster_model::replicated::level::FILE_RECORDS;
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, IDENTITY};
 use cluster_model::replicated::state::{
     DefinedDisk, ListedFiles, SnapshotHistory, TrashOrigin, VolumeListing,

@@ -1,7 +1,7 @@
 //! Consults the volumes about files that the log may not know: images, and the disks that need them.
 
-use cluster_model::feature_levels::FILE_RECORDS;
 use cluster_model::replicated::command::VolumeChange;
+use cluster_model::replicated::level::FILE_RECORDS;
 use cluster_model::replicated::state::{Contents, FileRecord, split_map_path};
 use cluster_model::storage::records::image_reports;
 use cluster_model::{ClusterState, Command, Leftover, Name, Sha256, Token, Volume};
@@ -82,6 +82,11 @@ impl AdminService {
             .collect();
         for (volume, names) in volumes.iter().zip(join_all(listings).await) {
             let Ok(Ok(names)) = names else {
+                let warning = format!(
+                    "cannot search {} for unknown disks that need this image",
+                    volume.name
+                );
+                principal.warning.get_or_init(|| warning);
                 continue;
             };
             let maps = names
@@ -129,6 +134,7 @@ impl AdminService {
                     path,
                     size_bytes,
                     vm: name.to_string(),
+                    token: record.since.0,
                     ..Default::default()
                 }),
                 Contents::Partial => reply.incomplete.push(path),

@@ -94,7 +94,13 @@ async fn update(
             .map_err(|error| io::Error::other(error.to_string()))?;
     }
     for (path, record) in known.changes(&listed, stored) {
-        stored.remove(&path);
+        // Each file on a LUN takes a segment, which guests need more urgently.
+        if stored.remove(&path).is_none() && volume.kind().has_lun_server() {
+            member
+                .host
+                .check_space(&state, id, false)
+                .map_err(io::Error::other)?;
+        }
         file_records::set(&files, &path, record.as_ref()).await?;
         stored.extend(record.map(|record| (path, record)));
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cluster_model::access::Role;
-use cluster_model::feature_levels::FILE_RECORDS;
 use cluster_model::operations::NewVm;
 use cluster_model::replicated::command::VolumeChange;
+use cluster_model::replicated::level::FILE_RECORDS;
 use cluster_model::{Command, DiskSource, Token};
 use proto::admin::{VmCreateRequest, VmReply};
 use tonic::{Code, Status};
@@ -117,13 +117,21 @@ impl AdminService {
                 desired,
             },
         );
-        let recovery = history.recovery(&state, &vm, &files).ok_or_else(|| {
-  let message = format!("{} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create --disk VOLUME:existing:FILE", vm.name);
-  status(Code::FailedPrecondition, "E-SNAPSHOT", message)
- })?;
+        let Some(recovery) = history.recovery(&state, &vm, &files) else {
+            let message = format!(
+                "{} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create --disk VOLUME:existing:FILE",
+                vm.name
+            );
+            return Err(status(Code::FailedPrecondition, "E-SNAPSHOT", message));
+        };
         if let VolumeChange::RecoverVm { snapshots, .. } = &recovery {
             if snapshots.len() < history.count() {
-                change.principal.warning.get_or_init(|| format!("{} keeps only {} of its snapshots, because the files of the others are missing or outdated", vm.name, snapshots.len()));
+                let warning = format!(
+                    "{} keeps only {} of its snapshots, because the files of the others are missing or outdated",
+                    vm.name,
+                    snapshots.len()
+                );
+                change.principal.warning.get_or_init(|| warning);
             }
             // The log of a new cluster can be too short to number them, and is padded with reports about no image.
             for _ in state.applied.0..snapshots.len() as u64 {
