@@ -2,11 +2,12 @@
 
 use proto::admin::{ScheduleSetRequest, ScheduleSpec};
 
-use super::{DAY_S, TimeArgs, WEEK_S, WEEKDAYS, interval, interval_s, time_of_day_s, weekday};
+use super::times::{self, TimeArgs, interval, interval_s};
 use crate::client::CliError;
 use crate::commands::backup::RetentionArgs;
 use crate::commands::vm::device_options::bytes_s;
 use crate::output;
+use crate::replacement::list_or;
 use crate::value_error::ValueError;
 
 /// `backup schedule set`.
@@ -53,15 +54,8 @@ struct Options {
     /// Leave out a disk, by its number in `vm show`, such as db:1. May be repeated.
     #[arg(long, value_name = "VM:N", value_delimiter = ',')]
     exclude_disk: Option<Vec<String>>,
-    /// The interval, such as 6h. Default for `set`: 1d, or 7d with --on.
-    #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
-    every: Option<u32>,
-    /// The time of day. Default for `set`: 00:00.
-    #[arg(long, value_name = "HH:MM", value_parser = time_of_day_s)]
-    at: Option<u32>,
-    /// The day of the week, such as sun.
-    #[arg(long, value_name = "DAY", value_parser = weekday)]
-    on: Option<u32>,
+    #[command(flatten)]
+    times: TimeArgs,
     /// The time zone, such as Europe/Berlin. Default for `set`: UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
@@ -87,7 +81,7 @@ impl SetArgs {
     pub(super) fn spec(&self) -> Result<ScheduleSpec, CliError> {
         self.options.over(ScheduleSpec {
             volume: self.to_volume.clone(),
-            every_s: self.options.on.map_or(DAY_S, |_| WEEK_S),
+            every_s: self.options.times.default_every_s(),
             retention: Some(self.keep.retention()?),
             ..ScheduleSpec::default()
         })
@@ -111,27 +105,14 @@ impl UpdateArgs {
 impl Options {
     /// Omitted options keep their values from `old`.
     fn over(&self, old: ScheduleSpec) -> Result<ScheduleSpec, CliError> {
-        let list = |given: &Option<Vec<String>>, old: Vec<String>| -> Vec<String> {
-            let names = given.as_ref().unwrap_or(&old).iter().map(|it| it.trim());
-            names
-                .filter(|it| !it.is_empty())
-                .map(str::to_owned)
-                .collect()
-        };
-        let times = TimeArgs {
-            every: self.every.or(Some(old.every_s)),
-            at: self.at.unwrap_or(old.offset_s % DAY_S),
-            on: self.on,
-        };
-        let (every_s, offset_s) = times.interval_and_offset_s()?;
-        let kept_days_s = self.on.map_or(old.offset_s / DAY_S * DAY_S, |_| 0);
+        let (every_s, offset_s) = self.times.over(old.every_s, old.offset_s)?;
         Ok(ScheduleSpec {
-            vms: list(&self.vm, old.vms),
-            tags: list(&self.tag, old.tags),
+            vms: list_or(self.vm.clone(), old.vms),
+            tags: list_or(self.tag.clone(), old.tags),
             all_vms: self.all_vms.unwrap_or(old.all_vms),
-            excluded_disks: list(&self.exclude_disk, old.excluded_disks),
+            excluded_disks: list_or(self.exclude_disk.clone(), old.excluded_disks),
             every_s,
-            offset_s: offset_s.saturating_add(kept_days_s),
+            offset_s,
             time_zone: self.time_zone.clone().unwrap_or(old.time_zone),
             verify_every_s: self.verify_every.unwrap_or(old.verify_every_s),
             bandwidth_max_bytes_s: self.bandwidth.unwrap_or(old.bandwidth_max_bytes_s),
@@ -151,22 +132,13 @@ pub(super) fn as_options(spec: &ScheduleSpec) -> Vec<String> {
     ] {
         options.extend(values.iter().map(|value| format!("--{flag} {value}")));
     }
-    let (keep, minutes) = (
-        spec.retention.unwrap_or_default(),
-        spec.offset_s % DAY_S / 60,
-    );
-    let day = WEEKDAYS[(spec.offset_s % WEEK_S / DAY_S) as usize];
+    options.extend(times::as_options(spec.every_s, spec.offset_s));
+    let keep = spec.retention.unwrap_or_default();
     let rate = output::bytes(spec.bandwidth_max_bytes_s).replace(' ', "");
     let verification = interval(spec.verify_every_s);
     let single = [
         (spec.all_vms, "--all-vms".to_owned()),
         (true, format!("--to-volume {}", spec.volume)),
-        (true, format!("--every {}", interval(spec.every_s))),
-        (
-            minutes > 0,
-            format!("--at {:02}:{:02}", minutes / 60, minutes % 60),
-        ),
-        (spec.every_s.is_multiple_of(WEEK_S), format!("--on {day}")),
         (
             !spec.time_zone.is_empty(),
             format!("--time-zone {}", spec.time_zone),

@@ -1,7 +1,5 @@
 //! `clusterctl vm snapshot schedule`: defines and lists snapshot schedules.
 
-mod times;
-
 use std::process::ExitCode;
 
 use clap::ArgGroup;
@@ -12,7 +10,8 @@ use proto::admin::{
 
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::backup::schedule::{TimeArgs, interval, retention_rules};
+use crate::commands::backup::schedule::retention_rules;
+use crate::commands::backup::schedule::times::{self, TimeArgs, interval};
 use crate::output::{self, Format};
 use crate::replacement::{self, list_or, options};
 
@@ -76,7 +75,7 @@ pub struct UpdateArgs {
     #[arg(long, value_delimiter = ',')]
     tag: Option<Vec<String>>,
     #[command(flatten)]
-    times: times::TimeChanges,
+    times: TimeArgs,
     #[command(flatten)]
     keep: KeepArgs,
 }
@@ -120,7 +119,7 @@ pub(super) async fn run(
         Command::List => return print(c, &schedules),
         Command::Remove { name } => (name, None),
         Command::Set(args) => {
-            let (every_s, offset_s) = args.times.interval_and_offset_s()?;
+            let (every_s, offset_s) = args.times.over(args.times.default_every_s(), 0)?;
             let spec = SnapshotScheduleSpec {
                 vms: args.vm,
                 tags: args.tag,

@@ -1,7 +1,6 @@
-//! Changes parts of a schedule's interval and offset, and writes them as options.
+//! Converts between options and the interval and offset of a backup or snapshot schedule.
 
 use crate::client::CliError;
-use crate::commands::backup::schedule::interval;
 use crate::span;
 use crate::value_error::ValueError;
 
@@ -20,11 +19,11 @@ const WEEKDAYS: [&str; 7] = [
 ];
 
 #[derive(Debug, clap::Args)]
-pub(super) struct TimeChanges {
-    /// The interval, such as 6h.
+pub(crate) struct TimeArgs {
+    /// The interval, such as 6h. Default for `set`: 1d, or 7d with --on.
     #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
     every: Option<u32>,
-    /// The time of day, in UTC.
+    /// The time of day, in UTC unless the schedule has a time zone. Default for `set`: 00:00.
     #[arg(long, value_name = "HH:MM", value_parser = time_of_day_s)]
     at: Option<u32>,
     /// The day of the week, such as sun.
@@ -32,9 +31,14 @@ pub(super) struct TimeChanges {
     on: Option<u32>,
 }
 
-impl TimeChanges {
+impl TimeArgs {
+    /// The interval of a new schedule without `--every`.
+    pub(crate) fn default_every_s(&self) -> u32 {
+        self.on.map_or(DAY_S, |_| WEEK_S)
+    }
+
     /// Returns the new interval and offset.
-    pub(super) fn over(&self, every_s: u32, offset_s: u32) -> Result<(u32, u32), CliError> {
+    pub(crate) fn over(&self, every_s: u32, offset_s: u32) -> Result<(u32, u32), CliError> {
         let every_s = self.every.unwrap_or(every_s);
         if self.on.is_some() && !every_s.is_multiple_of(WEEK_S) {
             return Err(CliError::local(
@@ -49,7 +53,7 @@ impl TimeChanges {
     }
 }
 
-pub(super) fn as_options(every_s: u32, offset_s: u32) -> Vec<String> {
+pub(crate) fn as_options(every_s: u32, offset_s: u32) -> Vec<String> {
     let minutes = offset_s % DAY_S / 60;
     let mut options = vec![
         format!("--every {}", interval(every_s)),
@@ -64,7 +68,15 @@ pub(super) fn as_options(every_s: u32, offset_s: u32) -> Vec<String> {
     options
 }
 
-fn interval_s(text: &str) -> Result<u32, ValueError> {
+pub(crate) fn interval(seconds: u32) -> String {
+    let mut units = [(DAY_S, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (unit_s, unit) = units
+        .find(|(unit_s, _)| seconds.is_multiple_of(*unit_s))
+        .unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / unit_s)
+}
+
+pub(super) fn interval_s(text: &str) -> Result<u32, ValueError> {
     let seconds = span::lifetime_s(text.trim())?;
     u32::try_from(seconds).map_err(|_| ValueError::IntervalTooLong)
 }
@@ -75,7 +87,7 @@ fn time_of_day_s(text: &str) -> Result<u32, ValueError> {
         let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
         (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
     };
-    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59, in UTC"))
+    parse().ok_or(ValueError::Expected("a time from 00:00 to 23:59"))
 }
 
 fn weekday(text: &str) -> Result<u32, ValueError> {
@@ -85,4 +97,22 @@ fn weekday(text: &str) -> Result<u32, ValueError> {
         .position(|day| text.len() >= 2 && day.starts_with(&text));
     day.map(|day| day as u32)
         .ok_or(ValueError::Expected("a day, such as mon or sunday"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_weekdays_parse_leniently() {
+        assert_eq!(time_of_day_s("2:30"), Ok(9_000));
+        assert_eq!(time_of_day_s(" 02:30 "), Ok(9_000));
+        assert!(
+            ["24:00", "2", "2:60", "-1:00"]
+                .iter()
+                .all(|it| time_of_day_s(it).is_err())
+        );
+        assert_eq!([weekday("Sun"), weekday("thursday")], [Ok(3), Ok(0)]);
+        assert!(["s", "", "sundae"].iter().all(|it| weekday(it).is_err()));
+    }
 }
