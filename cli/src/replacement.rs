@@ -8,8 +8,7 @@ use crate::{output, prompt};
 
 /// Prints the options that are in `old` but not in `new`, and returns whether to replace `object`.
 ///
-/// `object` is like `schedule nightly`, and an option like `--keep-daily 7`. Only a terminal gets a question, because
-/// scripts replace objects without `--yes`.
+/// `object` is like `schedule nightly`, and an option like `--keep-daily 7`.
 pub(crate) fn confirm(
     c: &Context,
     object: &str,
@@ -20,7 +19,13 @@ pub(crate) fn confirm(
         return Ok(true);
     };
     eprintln!("{warning}");
-    output::confirm(c.yes || !prompt::is_possible(), "Continue?")
+    ask(c)
+}
+
+/// Asks whether to continue, if a user can see and answer the question. Scripts replace objects without `--yes`.
+pub(crate) fn ask(c: &Context) -> Result<bool, CliError> {
+    let is_attended = prompt::is_possible() && output::interactive();
+    output::confirm(c.yes || !is_attended, "Continue?")
 }
 
 /// Like [`confirm`], for one option that replaces a list.

@@ -242,6 +242,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "ScheduleView",
         "ScheduleListReply",
         "ScheduleSetRequest",
+        "SnapshotScheduleSetRequest",
         "VmBackupListRequest",
         "VmBackupView",
     ] {

@@ -1,5 +1,7 @@
 //! A command that replaces an object shows what it drops, and `update` changes only the given options.
 
+use std::io::Write;
+
 use anyhow::ensure;
 use serde_json::json;
 use tests::cluster::{Setup, TestCluster};
@@ -42,8 +44,14 @@ const STEPS: &[(&str, &[&str])] = &[
     ("rule update home --soft=false --label=", &["preferred-owners", "--label gpu=yes"]),
 
     ("vm snapshot schedule set s --vm a,b --on sun --at 2:30 --keep-monthly 6", &[]),
+    ("backup schedule set n --vm a,b --tag web --to-volume vol-a --keep-daily 7", &[]),
     ("vm delete b --yes", &[]),
+    ("backup schedule update n --tag= --keep-daily 2", &["--tag web", "--keep-daily 7"]),
+    ("backup schedule update n --vm a", &["--vm b"]),
+    ("vm create b --no-start", &[]),
     ("vm snapshot schedule update s --keep-last 2 --at 3:00", &["--at 02:30"]),
+    // The schedule must still list the deleted VM, and not this namesake.
+    ("vm rename b namesake", &[]),
     ("vm snapshot schedule set s --vm a --at 3:00 --keep-last 2", &["--vm b", "--every 7d", "--on sunday", "--keep-monthly 6"]),
 
     ("remote add far --volume vol-a --network dmz --max-vcpus 8", &[]),
@@ -86,5 +94,17 @@ async fn nothing_is_dropped_silently() -> anyhow::Result<()> {
         let listed = cluster.ctl(&["-o", "json", "network", "list"]).await?;
         ensure!(listed.json()?[0]["vlan"] == vlan, "{listed:?}");
     }
+
+    // A script that captures the messages still has its user's terminal as input.
+    cluster.does("network update dmz --vlan 20").await?;
+    let pty = nix::pty::openpty(None, None)?;
+    let mut keyboard = std::fs::File::from(pty.master);
+    writeln!(keyboard, "n")?;
+    let output = tokio::process::Command::new(clusterctl::local::program("clusterctl")?)
+        .args(replace.split(' '))
+        .stdin(pty.slave)
+        .output()
+        .await?;
+    ensure!(output.status.success(), "{output:?}");
     Ok(())
 }

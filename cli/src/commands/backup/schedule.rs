@@ -71,14 +71,16 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         Command::Update(args) => {
             let name = &args.name;
             let old = find(&mut connection, name).await?;
-            let old = old.ok_or_else(|| CliError::Refused {
-                code: "E-NOTFOUND".into(),
-                message: format!(
-                    "there is no schedule {name}; list them: clusterctl backup schedule list"
-                ),
+            let old = old.ok_or_else(|| {
+                replacement::not_found(&format!("schedule {name}"), "backup schedule")
             })?;
             request.keep_absent_vms = args.keeps_vms() && !old.absent_vms.is_empty();
-            request.spec = Some(args.over(old.spec.unwrap_or_default())?);
+            let mut spec = old.spec.unwrap_or_default();
+            if !args.keeps_vms() {
+                spec.vms.extend(old.absent_vms);
+            }
+            replaced = as_options(&spec);
+            request.spec = Some(args.over(spec)?);
             request.name = args.name;
         }
     }

@@ -84,10 +84,7 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
             "warning: reusing a name permanently deletes its file in the trash: {}",
             purged.join(", ")
         );
-        if !args.diff
-            && crate::prompt::is_possible()
-            && !crate::output::confirm(c.yes, "Continue?")?
-        {
+        if !args.diff && !replacement::ask(c)? {
             return Ok(ExitCode::FAILURE);
         }
     }

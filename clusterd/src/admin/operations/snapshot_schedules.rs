@@ -18,24 +18,12 @@ use crate::admin::service::{name, parse_change, vm_named};
 fn parse(
     principal: &Principal,
     state: &ClusterState,
-    name: &Name,
     spec: wire::SnapshotScheduleSpec,
 ) -> Result<SnapshotScheduleSpec, Status> {
-    let before = state.operations.snapshot_schedules.get(name);
-    // A changed schedule can keep a VM that was deleted or moved away.
-    let absent = |text: &str| {
-        let mut listed = before?.spec.vms.iter();
-        let (uuid, vm) =
-            listed.find(|(uuid, vm)| vm.as_str() == text && state.vm_known_as(**uuid).is_none())?;
-        Some((*uuid, vm.clone()))
-    };
-    let vms = spec
-        .vms
-        .iter()
-        .map(|text| match vm_named(principal, state, text) {
-            Ok(vm) => Ok((vm.uuid(), vm.name.clone())),
-            Err(unknown) => absent(text).ok_or(unknown),
-        });
+    let vms = spec.vms.iter().map(|text| {
+        let vm = vm_named(principal, state, text)?;
+        Ok((vm.uuid(), vm.name.clone()))
+    });
     Ok(SnapshotScheduleSpec {
         vms: vms.collect::<Result<_, Status>>()?,
         tags: tags(&spec.tags)?,
@@ -105,10 +93,16 @@ impl TemplatesService {
             let message = format!("there is no snapshot schedule {name}");
             return Err(status(Code::NotFound, "E-NOTFOUND", message));
         }
-        let spec = request
-            .spec
-            .map(|spec| parse(principal, &state, &name, spec));
-        let spec = spec.transpose()?;
+        let spec = request.spec.map(|spec| parse(principal, &state, spec));
+        let mut spec = spec.transpose()?;
+        if request.keep_absent_vms
+            && let Some(spec) = &mut spec
+            && let Some(before) = state.operations.snapshot_schedules.get(&name)
+        {
+            let listed = before.spec.vms.clone().into_iter();
+            spec.vms
+                .extend(listed.filter(|(uuid, _)| state.vm_known_as(*uuid).is_none()));
+        }
         let (index, _) = match spec {
             Some(spec) if request.create_only => {
                 let command = cluster_model::ConditionalCommand::AddSnapshotSchedule { name, spec };

@@ -136,7 +136,7 @@ pub fn routes() -> Vec<Route> {
             .named("SnapshotScheduleGet", "Returns a snapshot schedule."),
         put("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").body("spec")
             .named("SnapshotScheduleSet", "Adds or replaces a snapshot schedule."),
-        delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec")
+        delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec").fixes("keep_absent_vms", "false")
             .named("SnapshotScheduleDelete", "Removes a snapshot schedule, and keeps its snapshots."),
 
         post("/v1/vms/{vm}/backups", "VmBackupCreate").fixes("client_key", "").fixes("resume", "false"),

@@ -8,12 +8,12 @@ use proto::admin::{
     SnapshotScheduleView,
 };
 
-use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::backup::schedule::retention_rules;
 use crate::commands::backup::schedule::times::{self, TimeArgs, interval};
 use crate::output::{self, Format};
 use crate::replacement::{self, list_or, options};
+use crate::{Context, operations};
 
 /// `vm snapshot schedule`.
 #[derive(Debug, clap::Subcommand)]
@@ -115,6 +115,7 @@ pub(super) async fn run(
     command: Command,
 ) -> Result<ExitCode, CliError> {
     let schedules = list(connection).await?;
+    let mut keep_absent_vms = false;
     let (name, spec) = match command {
         Command::List => return print(c, &schedules),
         Command::Remove { name } => (name, None),
@@ -130,10 +131,12 @@ pub(super) async fn run(
             (args.name, Some(spec))
         }
         Command::Update(args) => {
-            let Some(before) = definition(&schedules, &args.name) else {
+            let Some(old) = schedules.iter().find(|it| it.name == args.name) else {
                 let object = format!("snapshot schedule {}", args.name);
                 return Err(replacement::not_found(&object, "vm snapshot schedule"));
             };
+            keep_absent_vms = args.vm.is_none() && !old.absent_vms.is_empty();
+            let before = old.spec.clone().unwrap_or_default();
             let (every_s, offset_s) = args.times.over(before.every_s, before.offset_s)?;
             let spec = SnapshotScheduleSpec {
                 vms: list_or(args.vm, before.vms),
@@ -145,7 +148,17 @@ pub(super) async fn run(
             (args.name, Some(spec))
         }
     };
-    if let (Some(old), Some(new)) = (definition(&schedules, &name), &spec) {
+    // An older server would ignore the field.
+    if keep_absent_vms && !operations::has_level(connection, 5).await? {
+        return Err(CliError::local(
+            "keeping a deleted VM needs format level 5; see: clusterctl cluster upgrade status",
+        ));
+    }
+    if let (Some(view), Some(new)) = (schedules.iter().find(|it| it.name == name), &spec) {
+        let mut old = view.spec.clone().unwrap_or_default();
+        if !keep_absent_vms {
+            old.vms.extend_from_slice(&view.absent_vms);
+        }
         let object = format!("snapshot schedule {name}");
         if !replacement::confirm(c, &object, &as_options(&old), &as_options(new))? {
             return Ok(ExitCode::FAILURE);
@@ -153,6 +166,7 @@ pub(super) async fn run(
     }
     let request = SnapshotScheduleSetRequest {
         create_only: false,
+        keep_absent_vms,
         change: c.change(),
         name: name.clone(),
         spec,
@@ -176,14 +190,6 @@ async fn list(connection: &mut Connection) -> Result<Vec<SnapshotScheduleView>, 
     let request = SnapshotScheduleListRequest {};
     let reply = connection.templates.snapshot_schedule_list(request).await?;
     Ok(reply.into_inner().schedules)
-}
-
-/// Returns a schedule's definition, including the VMs that it covers again when they return.
-fn definition(schedules: &[SnapshotScheduleView], name: &str) -> Option<SnapshotScheduleSpec> {
-    let schedule = schedules.iter().find(|it| it.name == name)?;
-    let mut spec = schedule.spec.clone()?;
-    spec.vms.extend_from_slice(&schedule.absent_vms);
-    Some(spec)
 }
 
 fn as_options(spec: &SnapshotScheduleSpec) -> Vec<String> {
