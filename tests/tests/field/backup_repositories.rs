@@ -118,3 +118,22 @@ async fn a_schedule_excludes_compresses_and_limits() -> anyhow::Result<()> {
     ensure!(contents(&cluster, "copy").await? == expected);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_exclusion_does_not_pass_to_the_next_disk() -> anyhow::Result<()> {
+    let cluster = one_node().await?;
+    let disks = ["--disk vol-a:1MiB"; 3].join(" ");
+    cluster
+        .does(&format!("vm create db --os other {disks} --no-start"))
+        .await?;
+    cluster.does("-y vm set db --remove-disk 1").await?;
+    ensure!(cluster.does("vm show db").await?.contains("slot 2"));
+    let set = "backup schedule set s --vm db --to-volume vol-a --keep-last 1 --exclude-disk";
+    cluster.refuses(&format!("{set} db:1"), "slot").await?;
+    let schedule = json(&cluster, &format!("{set} db:2")).await?;
+    ensure!(
+        schedule["spec"]["excluded_disks"][0] == "db:2",
+        "{schedule}"
+    );
+    Ok(())
+}

@@ -230,9 +230,13 @@ fn hardware(vm: &VmView) -> Vec<String> {
             size = format!("{size}, resize to {} pending", output::bytes(disk.grows_to));
         }
         let serial = (known.serial.clone()).or(known.slot.map(|slot| format!("disk-{slot}")));
+        let slot = known.slot.filter(|slot| *slot as usize != number);
+        let slot = slot
+            .map(|slot| format!(", slot {slot}"))
+            .unwrap_or_default();
         lines.push(
             format!(
-                "disk {number}       {}:{} {size} ({}), {}{}{}",
+                "disk {number}       {}:{} {size} ({}), {}{}{}{slot}",
                 disk.volume,
                 disk.path,
                 match disk.state() {

@@ -3,7 +3,7 @@
 use chrono::{DateTime, Offset};
 use chrono_tz::{TZ_VARIANTS, Tz};
 use cluster_model::operations::{CopyOptions, ScheduleOptions, TimeZone};
-use cluster_model::{Bus, ClusterState, Disk};
+use cluster_model::{Bus, ClusterState, Disk, Vm};
 use proto::admin::ScheduleSpec;
 use tonic::Status;
 
@@ -40,13 +40,13 @@ pub(super) fn parse(
     for text in &spec.excluded_disks {
         let unknown = || {
             invalid(format!(
-                "`{text}` is not a disk that can be excluded; name a VM and the number of one of its disks, such as db:1"
+                "`{text}` is not a disk that can be excluded; name a VM and the slot of one of its disks, such as db:1"
             ))
         };
-        let (vm, number) = text.trim().rsplit_once(':').ok_or_else(unknown)?;
+        let (vm, slot) = text.trim().rsplit_once(':').ok_or_else(unknown)?;
         let vm = vm_named(principal, state, vm)?;
-        let disk = number.parse::<usize>().ok().and_then(|it| vm.disks.get(it));
-        let disk = disk.filter(|it| it.bus != Bus::Nvram).ok_or_else(unknown)?;
+        let disk = slots(vm).find(|(it, _)| slot.parse::<u8>() == Ok(*it));
+        let (_, disk) = disk.ok_or_else(unknown)?;
         copy.excluded_disks.insert((vm.id, disk.id));
         let is_copied =
             |it: &Disk| it.bus != Bus::Nvram && !copy.excluded_disks.contains(&(vm.id, it.id));
@@ -65,7 +65,17 @@ pub(super) fn parse(
     })
 }
 
-/// The excluded disks that still exist, as `VM:NUMBER`.
+/// The guest's disks with their slots. Unlike a position, a slot stays the same when another disk is removed.
+fn slots(vm: &Vm) -> impl Iterator<Item = (u8, &Disk)> {
+    let disks = vm
+        .disks
+        .iter()
+        .zip(0..)
+        .filter(|(disk, _)| disk.bus != Bus::Nvram);
+    disks.map(|(disk, position)| (disk.slot.unwrap_or(position), disk))
+}
+
+/// The excluded disks that still exist, as `VM:SLOT`.
 pub(super) fn excluded_disks(
     principal: &Principal,
     state: &ClusterState,
@@ -73,8 +83,8 @@ pub(super) fn excluded_disks(
 ) -> Vec<String> {
     let labels = copy.excluded_disks.iter().filter_map(|(vm, disk)| {
         let vm = state.vms.get(vm).filter(|vm| principal.sees(vm))?;
-        let number = vm.disks.iter().position(|it| it.id == *disk)?;
-        Some(format!("{}:{number}", vm.name))
+        let (slot, _) = slots(vm).find(|(_, it)| it.id == *disk)?;
+        Some(format!("{}:{slot}", vm.name))
     });
     labels.collect()
 }

@@ -51,8 +51,8 @@ struct Options {
     /// Back up every VM, including future ones.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     all_vms: Option<bool>,
-    /// Leave out a disk, by its number in `vm show`, such as db:1. May be repeated.
-    #[arg(long, value_name = "VM:N", value_delimiter = ',')]
+    /// Leave out a disk, such as db:1, by its slot in `vm show`, or else its number. May be repeated.
+    #[arg(long, value_name = "VM:SLOT", value_delimiter = ',')]
     exclude_disk: Option<Vec<String>>,
     #[command(flatten)]
     times: TimeArgs,

@@ -230,7 +230,7 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
       <TimesFields zone={body.time_zone} {...field("times")} />
       <FieldRow>
         <TextField label="Time zone" placeholder="UTC" hint="Such as Europe/Berlin." {...field("zone")} />
-        <TextField label="Excluded disks" hint="Such as db:1. Disks count from 0." {...field("excluded")} />
+        <TextField label="Excluded disks" hint="By VM and slot, such as db:1." {...field("excluded")} />
         <SizeField label="Bandwidth per second" placeholder="Unlimited" {...field("bandwidth")} />
       </FieldRow>
       <CheckField label="Compress" hint="Encrypted backups cannot be compressed." {...field("compress")} />
