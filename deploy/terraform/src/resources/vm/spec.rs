@@ -182,6 +182,11 @@ pub fn read(prior: &Value, view: &Value) -> Result<Value> {
 
 fn read_disk(prior: &Value, disk: &Value, view: &Value) -> Value {
     let mut state = schema::disk().read(prior, disk);
+    // An image marks a disk as created for its VM, so it must not pass to another file in the slot.
+    let has_changed = |name: &str| is_known(&prior[name]) && prior[name] != state[name];
+    if has_changed("volume") || has_changed("file") {
+        state["image"] = Value::Null;
+    }
     let position = position(view, disk);
     match position.map(|at| &view["disks"][at]["image"]) {
         Some(Value::Null) => {}

@@ -87,6 +87,17 @@ fn a_disk_with_a_written_image_is_destroyed() {
 }
 
 #[test]
+fn another_file_in_a_slot_does_not_inherit_the_image() {
+    for field in ["volume", "path"] {
+        let mut view = view();
+        view["spec"]["disks"][1][field] = "other".into();
+        view["disks"][1]["image"] = Value::Null;
+        let state = spec::read(&prior(), &view).unwrap();
+        assert_eq!(attached_disks(&state, &view)[0][field], "other");
+    }
+}
+
+#[test]
 fn the_trash_must_exist() {
     assert!(require_trash("db", &json!({"trash_retention_s": 60})).is_ok());
     for settings in [json!({"trash_retention_s": 0}), json!({})] {
