@@ -2,7 +2,7 @@
 
 mod fills;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Ending, Failure, OPEN_MAX, Operation, OperationCommand, Repository, SourceFiles, Task,
@@ -196,9 +196,22 @@ fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
     let running = state.open_operations().filter(|it| it.schedule.is_some());
     let room = SCHEDULED_MAX.saturating_sub(running.count());
     let room = room.min(OPEN_MAX.saturating_sub(state.open_operations().count()));
-    let mut started = std::collections::BTreeSet::new();
-    // Two backups of a VM in the same millisecond would have the same name.
-    let due = due.into_iter().filter(|(_, vm, _)| started.insert(*vm));
+    let open = state
+        .open_operations()
+        .filter_map(|it| it.schedule.as_ref());
+    let mut active: BTreeSet<&crate::Name> = open.map(|(name, _)| name).collect();
+    let mut started = BTreeSet::new();
+    let due = due.into_iter().filter(|&(_, vm, name)| {
+        // Under a bandwidth limit, more backups would finish no sooner, and would keep other copies waiting.
+        let copy = &state.operations.schedules[name].spec.options.copy;
+        let waits = copy.bandwidth_max_bytes_s > 0 && active.contains(name);
+        // Two backups of a VM in the same millisecond would have the same name.
+        let starts = !waits && started.insert(vm);
+        if starts {
+            active.insert(name);
+        }
+        starts
+    });
     let run = |(_, vm, name): (_, _, &crate::Name)| OperationCommand::RunSchedule {
         name: name.clone(),
         vm,

@@ -1,9 +1,7 @@
-//! Holds the running backups of a schedule to its bandwidth limit, of which each gets an equal share.
+//! Holds a backup to its schedule's bandwidth limit. Such a schedule runs one backup at a time.
 
 use std::time::Duration;
 
-use cluster_model::ClusterState;
-use cluster_model::operations::Operation;
 use tokio::time::Instant;
 
 use super::Attempt;
@@ -29,21 +27,11 @@ impl Pacer {
         if limit_bytes_s == 0 {
             return;
         }
-        let shares = running_backups(&attempt.member.state(), &attempt.operation).max(1);
         let now = Instant::now();
         self.due_at += now.saturating_duration_since(self.due_at + CATCH_UP_MAX);
-        self.due_at += Duration::from_secs_f64((bytes * shares) as f64 / limit_bytes_s as f64);
+        self.due_at += Duration::from_secs_f64(bytes as f64 / limit_bytes_s as f64);
         if self.due_at > now {
             tokio::time::sleep_until(self.due_at).await;
         }
     }
-}
-
-/// Counts the running backups of an operation's schedule.
-fn running_backups(state: &ClusterState, own: &Operation) -> usize {
-    let own = own.schedule.as_ref().map(|(name, _)| name);
-    let running = state.open_operations().filter(|it| it.runner.is_some());
-    running
-        .filter(|it| it.schedule.as_ref().map(|(name, _)| name) == own)
-        .count()
 }

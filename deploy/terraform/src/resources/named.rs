@@ -57,7 +57,7 @@ pub const BACKUP_SCHEDULE: Named = Named {
         attribute("all_vms", Kind::Bool, "Whether it selects every VM.").at("/all_vms"),
         attribute("excluded_disks", Kind::Set, "The disks to leave out, by VM name and slot, such as `db:1`.").at("/excluded_disks"),
         attribute("time_zone", Kind::Text, "The time zone of `offset`, such as `Europe/Berlin`.").at("/time_zone"),
-        attribute("bandwidth", Kind::Rate, "The limit for all of its running backups together.").at("/bandwidth_max_bytes_s"),
+        attribute("bandwidth", Kind::Rate, "The limit for its backups, which then run one at a time.").at("/bandwidth_max_bytes_s"),
         attribute("compress", Kind::Bool, "Whether backups that are not encrypted are compressed.").at("/compress"),
     ]].concat(),
 };

@@ -62,7 +62,7 @@ struct Options {
     /// Also read and verify all backups of each VM on the volume at this interval, such as 7d.
     #[arg(long, value_name = "INTERVAL", value_parser = interval_or_never_s)]
     verify_every: Option<u32>,
-    /// Limit all of its running backups together, such as 100MiB/s.
+    /// Run one backup at a time, at up to this rate, such as 100MiB/s.
     #[arg(long, value_name = "RATE", value_parser = bytes_s)]
     bandwidth: Option<u64>,
     /// Compress the backups with zstd, unless they are encrypted.

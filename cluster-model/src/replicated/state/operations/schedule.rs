@@ -58,7 +58,7 @@ pub struct ScheduleOptions {
 pub struct CopyOptions {
     /// The disks to leave out. An ID is never reused, whereas a number passes to the next disk when one is removed.
     pub excluded_disks: BTreeSet<(VmId, DiskId)>,
-    /// The limit for all running backups of the schedule together; 0 for none.
+    /// The limit for the schedule's backups, which then run one at a time; 0 for none.
     pub bandwidth_max_bytes_s: u64,
     /// Whether to compress backups that are not encrypted.
     pub compress: bool,

@@ -71,6 +71,24 @@ fn useless_schedules_have_warnings() {
 }
 
 #[test]
+fn a_limited_schedule_runs_one_backup_at_a_time() {
+    let mut scene = new_scene();
+    let id = scene.start(scene.clone_task("copy"));
+    scene.complete(id);
+    let mut spec = nightly(scene.world.volume());
+    spec.options.all_vms = true;
+    spec.options.copy.bandwidth_max_bytes_s = 1 << 20;
+    define(&mut scene, &spec);
+    scene.world.now_ms += DAY_MS;
+    scene.settle();
+    for _ in 0..2 {
+        let open = Vec::from_iter(scene.world.state.open_operations().map(|it| it.id));
+        assert_eq!(open.len(), 1);
+        scene.complete(open[0]);
+    }
+}
+
+#[test]
 fn an_update_keeps_the_absent_vms() {
     let mut scene = new_scene();
     let (mut spec, vm, keep_disks) = (nightly(scene.world.volume()), scene.vm, false);
