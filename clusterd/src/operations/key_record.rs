@@ -2,7 +2,8 @@
 //!
 //! The log selects the key, but forgets it in a recovery or takeover, or when the volume is removed. A backup is
 //! therefore written only if the log agrees with the volume. Only an administrator's selection changes or lifts a
-//! recorded requirement. Without a record, as on a volume of release 0.2.0, the newest backup shows what is required.
+//! recorded requirement. Without a record, as on a volume of release 0.2.0, the newest backup shows what is required,
+//! unless the log shows that encryption was turned off.
 
 use std::io;
 use std::sync::Arc;
@@ -72,8 +73,9 @@ pub(super) async fn reconcile(
     let selected = selection(&state, volume);
     let required = match &recorded {
         Some(record) => record.clone(),
-        None if !state.has_repository_records() => return Ok(state),
-        None if selected == Record::Off => of_newest_backup(&files).await?,
+        None if selected == Record::Off && !state.shows_encryption_off(volume) => {
+            of_newest_backup(&files).await?
+        }
         None => selected.clone(),
     };
     let objection = required.objection(&selected);
@@ -83,7 +85,8 @@ pub(super) async fn reconcile(
         selected
     };
     // Several backups may write it at once, and the next one tries again.
-    if recorded.as_ref() != Some(&record)
+    if (recorded.is_some() || state.has_repository_records())
+        && recorded.as_ref() != Some(&record)
         && let Err(error) = write(&files, &record).await
     {
         tracing::warn!(%volume, %error, "cannot record a volume's backup key");

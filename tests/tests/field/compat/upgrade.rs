@@ -96,6 +96,9 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
         .nfs_root()
         .join(".baton-vm-backups/.repository.json");
     ensure!(!record.exists());
+    if let Some(id) = &key_id {
+        a_forgotten_key_is_required(&cluster, id).await?;
+    }
     cluster.does("-y cluster upgrade finalize").await?;
     if let Some(id) = key_id {
         let written = wait_until("the key record", async || {
@@ -220,4 +223,32 @@ async fn level(cluster: &TestCluster) -> anyhow::Result<u32> {
         .ctl(&["-o", "json", "cluster", "upgrade", "status"])
         .await?;
     Ok(serde_json::from_value(status.json()?["level"].take())?)
+}
+
+/// Before the upgrade is finalized, only the backups on a volume show its key.
+async fn a_forgotten_key_is_required(cluster: &TestCluster, id: &str) -> anyhow::Result<()> {
+    let root = tempfile::tempdir()?;
+    let add = format!("-y volume add bk dir:{} --nodes n1", root.path().display());
+    let select = format!("backup key use {id} --volume bk");
+    let (backup, remove) = ("vm backup secret --to-volume bk", "-y volume remove bk");
+    crate::operations::stopped_vm(cluster, "secret").await?;
+    for line in [add.as_str(), select.as_str(), backup, remove, add.as_str()] {
+        cluster.does(line).await?;
+    }
+    cluster.refuses(backup, id).await?;
+    for line in [
+        "backup key use none --volume bk",
+        backup,
+        remove,
+        "-y vm delete secret",
+    ] {
+        cluster.does(line).await?;
+    }
+    ensure!(
+        !root
+            .path()
+            .join(".baton-vm-backups/.repository.json")
+            .exists()
+    );
+    Ok(())
 }

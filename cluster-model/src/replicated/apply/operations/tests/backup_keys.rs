@@ -40,3 +40,16 @@ fn a_volume_has_one_key_which_cannot_be_removed() {
     world.done(remove("b"));
     assert!(world.state.operations.keys.is_empty());
 }
+
+#[test]
+fn the_log_shows_that_encryption_is_off_until_a_recovery() {
+    let mut world = World::new(1, 1_024);
+    let volume = world.volume();
+    assert!(!world.state.shows_encryption_off(volume));
+    world.done(key(KeyCommand::Use { volume, id: None }));
+    assert!(world.state.shows_encryption_off(volume));
+    let mut recovery = crate::Event::clone(&world.state.events[0]);
+    recovery.kind = "cluster.recovered".into();
+    world.state.events.push_back(recovery.into());
+    assert!(!world.state.shows_encryption_off(volume));
+}
