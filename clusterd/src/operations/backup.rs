@@ -18,9 +18,10 @@ const QUEUED_MAX: usize = 4;
 fn repository_on(attempt: &Attempt, volume: VolumeId) -> Result<vm_backup::Repository, Fault> {
     let files = files_of(&attempt.member, volume)?;
     let state = attempt.member.state();
-    let has_trash = state.has_repository_records() && state.settings.trash_retention_s > 0;
+    let period_s = state.settings.trash_retention_s;
+    let has_trash = state.has_repository_records() && period_s > 0;
     let repository = repository::of_vm(files, attempt.operation.subject.as_str());
-    Ok(repository.with_trash(has_trash.then(|| attempt.node.clock().wall_ms())))
+    Ok(repository.with_trash(has_trash.then(|| (attempt.node.clock().wall_ms(), period_s))))
 }
 
 pub(super) async fn create(
@@ -196,11 +197,17 @@ pub(super) async fn prune(
     retention: Retention,
     schedule: Option<&Name>,
 ) -> Result<String, Fault> {
-    let (repository, vm) = (
+    let (mut repository, vm) = (
         repository_on(attempt, volume)?,
         attempt.operation.subject.as_str(),
     );
     let listing = repository.list(Some(vm)).await?;
+    let retention = repository::retention(retention);
+    if let Some(schedule) = schedule {
+        repository
+            .note_retention(schedule.as_str(), retention, &listing)
+            .await?;
+    }
     let state = attempt.member.state();
     let read = state
         .open_operations()
@@ -211,7 +218,7 @@ pub(super) async fn prune(
         is_ours && !read.contains(&backup.name.as_str())
     };
     let now_ms = attempt.node.clock().wall_ms();
-    let verdicts = listing.judge_at(now_ms, repository::retention(retention), may_expire);
+    let verdicts = listing.judge_at(now_ms, retention, may_expire);
     let removed = repository.prune(vm, &listing, &verdicts).await?;
     report_pruned(attempt, None).await?;
     let mut summary = format!("removed {}", counted(removed.len(), "expired backup"));
@@ -244,14 +251,14 @@ pub(super) async fn change_trash(
 ) -> Result<String, Fault> {
     let repository = repository_on(attempt, volume)?;
     let mut entries = repository.trash().await?;
-    let period_s = attempt.member.state().settings.trash_retention_s;
+    let now_ms = attempt.node.clock().wall_ms();
     match action {
         TrashAction::Undelete(backup) => {
             repository.undelete(backup).await?;
             return Ok("restored".into());
         }
         TrashAction::Purge(backups) => entries.retain(|it| backups.contains(&it.name)),
-        TrashAction::Expire => entries.retain(|it| it.age_s >= period_s),
+        TrashAction::Expire => entries = repository.expired_trash(now_ms).await?,
     }
     repository
         .purge(attempt.operation.subject.as_str(), &entries)

@@ -46,7 +46,8 @@ pub(crate) async fn run(node: NodeHandle) {
                 visits.clear();
                 break;
             }
-            if let Err(fault) = visit(&member, volume, elapsed_s, &mut expired).await {
+            let now_ms = node.clock().wall_ms();
+            if let Err(fault) = visit(&member, volume, elapsed_s, now_ms, &mut expired).await {
                 tracing::warn!(%volume, %fault, "cannot check the backups on a volume");
             }
             visits.insert(volume, (Instant::now(), period_s));
@@ -69,6 +70,7 @@ async fn visit(
     member: &Member,
     volume: VolumeId,
     elapsed_s: u32,
+    now_ms: u64,
     expired: &mut Expired,
 ) -> Result<(), Fault> {
     let (files, state) = (files_of(member, volume)?, member.state());
@@ -80,8 +82,13 @@ async fn visit(
     }
     for vm in vms {
         let repository = repository::of_vm(files.clone(), &vm);
-        match repository.age_trash(elapsed_s).await.map_err(Fault::from) {
-            Ok(Some(age_s)) if age_s >= state.settings.trash_retention_s => {
+        let due = match repository.age_trash(elapsed_s).await {
+            Ok(None) => continue,
+            Ok(Some(_)) => repository.expired_trash(now_ms).await,
+            Err(error) => Err(error),
+        };
+        match due.map_err(Fault::from) {
+            Ok(due) if !due.is_empty() => {
                 expired.extend(Name::new(vm).map(|vm| (volume, vm)));
             }
             Ok(_) => {}

@@ -33,8 +33,10 @@ pub struct Repository {
     directory: Box<dyn Directory>,
     key: Option<BackupKey>,
     compresses: bool,
-    /// The current time, if removed backups go to the trash.
-    trashes_at_ms: Option<u64>,
+    /// The current time in milliseconds and the trash's period in seconds, if removed backups go to the trash.
+    trashes: Option<(u64, u32)>,
+    /// The position from which pruned backups bypass the trash.
+    routine_from: Option<u64>,
 }
 
 /// The contents of a repository.
@@ -169,7 +171,8 @@ impl Repository {
             directory: Box::new(directory),
             key: None,
             compresses: false,
-            trashes_at_ms: None,
+            trashes: None,
+            routine_from: None,
         }
     }
 
@@ -185,13 +188,10 @@ impl Repository {
         Repository { compresses, ..self }
     }
 
-    /// With the current time, makes deleting and pruning move backups to the trash.
+    /// With the current time in milliseconds and a period in seconds, makes deleting and pruning move backups to the trash.
     #[must_use]
-    pub fn with_trash(self, trashes_at_ms: Option<u64>) -> Repository {
-        Repository {
-            trashes_at_ms,
-            ..self
-        }
+    pub fn with_trash(self, trashes: Option<(u64, u32)>) -> Repository {
+        Repository { trashes, ..self }
     }
 
     /// Lists the files without reading any manifest.

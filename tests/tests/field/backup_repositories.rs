@@ -64,6 +64,11 @@ async fn removed_backups_return_until_they_are_purged() -> anyhow::Result<()> {
     let trash = json(&cluster, "backup trash list --volume vol-a").await?;
     ensure!(trash[0]["name"] == *next && trash[1].is_null(), "{trash}");
     cluster.does("cluster set trash_retention_s=1").await?;
+    for verb in ["trash restore", "delete"] {
+        cluster
+            .does(&format!("-y backup {verb} {next} --volume vol-a"))
+            .await?;
+    }
     let base = manifest_path(&cluster, &full).with_file_name(format!("{full}-disk0.qcow2"));
     wait_until("the expiry", async || Ok((!base.exists()).then_some(()))).await
 }

@@ -18,13 +18,13 @@ use crate::admin::service::{parse_change, volume_named};
 /// More than the longest name of a VM, with a timestamp.
 const NAME_BYTES_MAX: usize = 100;
 
-pub(super) fn add_trash_times(views: &mut [VmBackupView], entries: &[TrashEntry], period_s: u32) {
+pub(super) fn add_trash_times(views: &mut [VmBackupView], entries: &[TrashEntry]) {
     let entries: BTreeMap<&str, &TrashEntry> =
         entries.iter().map(|it| (it.name.as_str(), it)).collect();
     for view in views {
         view.trashed = entries.get(view.name.as_str()).map(|entry| TrashedBackup {
             deleted_at_ms: entry.deleted_at_ms,
-            expires_in_s: period_s.saturating_sub(entry.age_s),
+            expires_in_s: entry.period_s.saturating_sub(entry.age_s),
         });
     }
 }

@@ -149,11 +149,7 @@ impl OperationsService {
             let mut views = views(principal, &listing, &request, now_ms);
             if request.trashed && !views.is_empty() {
                 let entries = repository.trash().await.map_err(backup_status)?;
-                add_trash_times(
-                    &mut views,
-                    &entries,
-                    self.admin.state().settings.trash_retention_s,
-                );
+                add_trash_times(&mut views, &entries);
             }
             // The token of the next page is a VM's name, so it must be one whose backups the caller sees.
             if reply.backups.len() >= PAGE_MIN && !views.is_empty() {

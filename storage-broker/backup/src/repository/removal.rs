@@ -98,11 +98,12 @@ impl Repository {
         let mut expired: Vec<&Manifest> = expired.map(|(backup, _)| backup).collect();
         expired.sort_by_key(|backup| backup.disks.iter().map(|disk| disk.bases.len()).max());
         let mut removed = Vec::new();
-        let has_trash = !listing.trashed().is_empty();
+        let has_trash = self.trashes.is_some() || !listing.trashed().is_empty();
         for backup in expired.into_iter().rev() {
             let name = &backup.name;
-            if let Some(now_ms) = self.trashes_at_ms {
-                self.move_to_trash(name, now_ms).await?;
+            let is_routine = self.routine_from.is_some_and(|it| backup.position() >= it);
+            if let Some(times) = self.trashes.filter(|_| !is_routine) {
+                self.move_to_trash(name, times).await?;
             } else if has_trash {
                 // The verdicts do not consider the backups in the trash, which may be based on this one.
                 self.remove_manifest(name, &format!("{name}.json")).await?;
@@ -129,8 +130,8 @@ impl Repository {
         let listing = self.list(Some(vm)).await?;
         if listing.contains(name) {
             listing.check_deletable(name)?;
-            match self.trashes_at_ms {
-                Some(now_ms) => self.move_to_trash(name, now_ms).await?,
+            match self.trashes {
+                Some(times) => self.move_to_trash(name, times).await?,
                 None => self.remove_manifest(name, &format!("{name}.json")).await?,
             }
         }
@@ -176,9 +177,8 @@ impl Repository {
 
     /// Removes a backup's manifest, and leaves its files to [`Repository::remove_deleted`].
     pub(super) async fn remove_manifest(&self, name: &str, file: &str) -> Result<()> {
-        self.write_small(&deleted_marker(name), Bytes::new())
-            .await?;
-        self.remove(file).await
+        // A full volume may have no room for a new marker.
+        self.rename(file, &deleted_marker(name)).await
     }
 
     /// Removes the files of deleted backups that no backup needs any longer.

@@ -2,17 +2,21 @@
 //!
 //! Renaming its manifest moves a backup into the trash or out of it. Its age is counted in a separate file from a
 //! monotonic clock, so that no step of a wall clock expires it. If that file is lost, all ages start again.
+//! Only on a full volume, where it cannot be written, does the wall clock decide. The manifest's name holds the period,
+//! because the cluster that expires a backup may not be the one that deleted it.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use super::removal::is_file_of;
 use super::{Listing, Repository, Result};
-use crate::BackupError;
+use crate::{BackupError, Manifest, Retention};
 
 const AGES: &str = ".trash-ages";
 /// The longest read, which holds the ages of more than 60,000 backups.
 const AGES_BYTES_MAX: u32 = 8 << 20;
+/// More than five numbers need.
+const RETENTION_BYTES_MAX: u32 = 256;
 
 /// A backup in the trash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,17 +26,21 @@ pub struct TrashEntry {
     pub deleted_at_ms: u64,
     /// The time that it has spent in the trash, as far as that was counted.
     pub age_s: u32,
+    /// The age at which it expires.
+    pub period_s: u32,
     /// The renamed manifest.
     file: String,
 }
 
 fn entry_of(file: &str) -> Option<TrashEntry> {
     let stem = file.strip_prefix('.')?.strip_suffix(".trashed")?;
+    let (stem, period_s) = stem.rsplit_once('.')?;
     let (name, at_ms) = stem.rsplit_once('.')?;
     Some(TrashEntry {
         name: name.to_owned(),
         deleted_at_ms: at_ms.parse().ok()?,
         age_s: 0,
+        period_s: period_s.parse().ok()?,
         file: file.to_owned(),
     })
 }
@@ -53,10 +61,54 @@ impl Listing {
 }
 
 impl Repository {
-    pub(super) async fn move_to_trash(&self, name: &str, now_ms: u64) -> Result<()> {
+    /// Lets a schedule's prune bypass the trash for the backups that were made under its current retention.
+    ///
+    /// A file records that retention and its first backup. Earlier ones always go to the trash, because a chain can
+    /// delay the effect of a shortened retention for many runs. `listing` must end with the schedule's new backup.
+    pub async fn note_retention(
+        &mut self,
+        schedule: &str,
+        retention: Retention,
+        listing: &Listing,
+    ) -> Result<()> {
+        let file = format!(".{schedule}.retention");
+        let rules = [
+            retention.last,
+            retention.daily,
+            retention.weekly,
+            retention.monthly,
+        ];
+        self.routine_from = None;
+        if listing.sizes.contains_key(&file) {
+            let text = self
+                .directory
+                .read(&file, 0, RETENTION_BYTES_MAX)
+                .await
+                .unwrap_or_default();
+            if let Ok((recorded, first)) = serde_json::from_slice::<([u32; 4], u64)>(&text)
+                && recorded == rules
+            {
+                self.routine_from = Some(first);
+                return Ok(());
+            }
+            self.remove(&file).await?;
+        }
+        let first = listing.backups.last().map(Manifest::position);
+        if self.trashes.is_some() {
+            let text = serde_json::json!([rules, first]).to_string();
+            self.write_unless_full(&file, text).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn move_to_trash(
+        &self,
+        name: &str,
+        (now_ms, period_s): (u64, u32),
+    ) -> Result<()> {
         self.rename(
             &format!("{name}.json"),
-            &format!(".{name}.{now_ms}.trashed"),
+            &format!(".{name}.{now_ms}.{period_s}.trashed"),
         )
         .await
     }
@@ -107,9 +159,27 @@ impl Repository {
             ages.insert(entry.file, age_s);
         }
         let (text, temporary) = (serde_json::json!(ages).to_string(), format!("{AGES}.new"));
-        self.write_small(&temporary, text.into()).await?;
-        self.rename(&temporary, AGES).await?;
+        if self.write_unless_full(&temporary, text).await? {
+            self.rename(&temporary, AGES).await?;
+        }
         Ok(ages.into_values().max())
+    }
+
+    /// Lists the backups that have spent their period in the trash.
+    pub async fn expired_trash(&self, now_ms: u64) -> Result<Vec<TrashEntry>> {
+        let mut entries = self.trash().await?;
+        let is_past = |it: &TrashEntry| {
+            now_ms.saturating_sub(it.deleted_at_ms) / 1_000 >= u64::from(it.period_s)
+        };
+        let mut is_full = false;
+        if entries.iter().any(is_past) {
+            // The probe needs at least as much room as the ages.
+            let (probe, text) = (format!("{AGES}.probe"), format!("{entries:?}"));
+            is_full = !self.write_unless_full(&probe, text).await?;
+            self.remove(&probe).await?;
+        }
+        entries.retain(|it| it.age_s >= it.period_s || (is_full && is_past(it)));
+        Ok(entries)
     }
 
     /// Takes a backup out of the trash, unless that has happened already.
@@ -159,7 +229,17 @@ impl Repository {
         }
     }
 
-    async fn rename(&self, from: &str, to: &str) -> Result<()> {
+    /// Returns whether the file was written.
+    async fn write_unless_full(&self, file: &str, text: String) -> Result<bool> {
+        match self.write_small(file, text.into()).await {
+            Err(BackupError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
+                Ok(false)
+            }
+            written => written.map(|()| true),
+        }
+    }
+
+    pub(super) async fn rename(&self, from: &str, to: &str) -> Result<()> {
         let renamed = self.directory.rename(from, to).await;
         renamed.map_err(BackupError::io("rename", from))
     }

@@ -1,9 +1,13 @@
+use std::io;
+
+use bytes::Bytes;
+
 use super::*;
 
 #[tokio::test]
 async fn a_pruned_backup_returns_even_if_its_base_was_purged() {
     let directory = tempfile::tempdir().unwrap();
-    let repository = repository(directory.path()).with_trash(Some(7));
+    let repository = repository(directory.path()).with_trash(Some((7, 60)));
     let base = small(&repository, 1, None).await;
     let second = small(&repository, 2, Some(&base)).await;
     small(&repository, 3, None).await;
@@ -33,7 +37,7 @@ async fn a_pruned_backup_returns_even_if_its_base_was_purged() {
 #[tokio::test]
 async fn a_permanent_prune_spares_the_bases_of_the_trash() {
     let directory = tempfile::tempdir().unwrap();
-    let repository = repository(directory.path()).with_trash(Some(7));
+    let repository = repository(directory.path()).with_trash(Some((7, 60)));
     let base = small(&repository, 1, None).await;
     let second = small(&repository, 2, Some(&base)).await;
     small(&repository, 3, None).await;
@@ -53,7 +57,7 @@ async fn only_time_in_the_trash_counts() {
     let mut repository = repository(directory.path());
     let backup = small(&repository, 1, None).await;
     for now_ms in [7, 8] {
-        repository = repository.with_trash(Some(now_ms));
+        repository = repository.with_trash(Some((now_ms, 60)));
         repository.undelete(&backup.name).await.unwrap();
         repository.delete(&backup.name).await.unwrap();
         assert_eq!(repository.age_trash(60).await.unwrap(), Some(0));
@@ -62,4 +66,85 @@ async fn only_time_in_the_trash_counts() {
     }
     std::fs::write(directory.path().join(".trash-ages"), "{").unwrap();
     assert_eq!(repository.age_trash(60).await.unwrap(), Some(0));
+}
+
+#[tokio::test]
+async fn only_backups_of_an_earlier_retention_go_to_the_trash() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut repository = repository(directory.path()).with_trash(Some((7, 60)));
+    for (number, last, trashed) in [
+        (1, 3, 0),
+        (2, 3, 0),
+        (3, 3, 0),
+        (4, 3, 0),
+        (5, 2, 2),
+        (6, 2, 3),
+        (7, 2, 3),
+    ] {
+        small(&repository, number, None).await;
+        let retention = Retention {
+            last,
+            ..Retention::default()
+        };
+        let listing = repository.list(None).await.unwrap();
+        repository
+            .note_retention("nightly", retention, &listing)
+            .await
+            .unwrap();
+        let verdicts = listing.judge(retention, |_| true);
+        repository.prune("db", &listing, &verdicts).await.unwrap();
+        assert_eq!(repository.trash().await.unwrap().len(), trashed);
+    }
+}
+
+#[tokio::test]
+async fn a_backup_keeps_the_period_of_its_deletion() {
+    let directory = tempfile::tempdir().unwrap();
+    let borrower = repository(directory.path()).with_trash(Some((7, 60)));
+    let backup = small(&borrower, 1, None).await;
+    borrower.delete(&backup.name).await.unwrap();
+    let owner = repository(directory.path());
+    for expired in [0, 0, 1] {
+        owner.age_trash(30).await.unwrap();
+        assert_eq!(owner.expired_trash(u64::MAX).await.unwrap().len(), expired);
+    }
+}
+
+struct FullDirectory(LocalDirectory);
+
+#[async_trait::async_trait]
+impl Directory for FullDirectory {
+    async fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        self.0.list().await
+    }
+
+    async fn read(&self, name: &str, offset: u64, length: u32) -> io::Result<Bytes> {
+        self.0.read(name, offset, length).await
+    }
+
+    async fn write(&self, _: &str, _: mpsc::Receiver<(u64, Bytes)>) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to).await
+    }
+
+    async fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name).await
+    }
+}
+
+#[tokio::test]
+async fn the_trash_of_a_full_volume_expires() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = small(&repository(directory.path()), 1, None).await;
+    let full = FullDirectory(LocalDirectory(directory.path().to_owned()));
+    let full = Repository::new(full).with_trash(Some((0, 60)));
+    full.delete(&backup.name).await.unwrap();
+    full.age_trash(60).await.unwrap();
+    assert!(full.expired_trash(59_000).await.unwrap().is_empty());
+    let expired = full.expired_trash(60_000).await.unwrap();
+    full.purge("db", &expired).await.unwrap();
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }
