@@ -123,6 +123,7 @@ const RECOVERY: &[Action] = &[
         it.lose_file(Auxiliary::Definition)
     }),
     action("lose-image", 0, |it| it.lose_file(Auxiliary::Image)),
+    action("large-disk", 1, World::copy_large_disk),
     action("lose-data-map", 1, World::lose_data_map),
     action("lose-key-record", 1, World::lose_key_record),
     action("newer-key", 1, World::restore_before_key),

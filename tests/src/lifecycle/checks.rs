@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
@@ -18,6 +19,31 @@ use super::world::{CD_IMAGE, GUEST_IMAGE, LUN_VOLUME, World, file_names};
 /// The name under which `--skip` leaves out the count of snapshot files.
 pub const SNAPSHOT_FILES: &str = "snapshot-files";
 const TRACKERS_MAX: usize = 4;
+
+/// The files that the backups in a volume's trash may keep.
+fn trashed_files(root: &Path) -> anyhow::Result<BTreeSet<String>> {
+    let mut files = BTreeSet::new();
+    // A file, such as `.repository.json`, has no entries.
+    for folder in file_names(root).iter().map(|vm| root.join(vm)) {
+        for name in file_names(&folder)
+            .into_iter()
+            .filter(|it| it.ends_with(".trashed"))
+        {
+            let manifest: Value = serde_json::from_slice(&fs::read(folder.join(&name))?)?;
+            let disks = items(&manifest, "disks");
+            for layer in disks.iter().flat_map(|it| items(it, "bases")).chain(disks) {
+                let file = text(layer, "file");
+                files.extend(
+                    file.rsplit_once("-disk")
+                        .map(|(backup, _)| format!(".{backup}.deleted")),
+                );
+                files.insert(file.to_owned());
+            }
+            files.insert(name);
+        }
+    }
+    Ok(files)
+}
 
 /// The devices in the output of `vm show`.
 pub fn devices(view: &Value) -> Devices {
@@ -309,6 +335,11 @@ impl World {
         let mut wrong: Vec<_> = found.symmetric_difference(&expected).collect();
         // A killed client leaves its empty lock file, which the next one reuses.
         wrong.retain(|name| !name.ends_with(".lock"));
+        let trashed = trashed_files(&root)?;
+        wrong.retain(|name| {
+            let is_record = name.starts_with(".trash-ages") || name.ends_with(".retention");
+            expected.contains(*name) || !(is_record || trashed.contains(*name))
+        });
         ensure!(
             wrong.is_empty(),
             "leaked or missing in {target:?}: {wrong:?}"

@@ -3,6 +3,7 @@
 use rand::Rng;
 
 use crate::lifecycle::client::{items, text};
+use crate::lifecycle::cluster::NFS_VOLUME;
 use crate::lifecycle::faults::Recovery;
 use crate::lifecycle::model::{Contents, Pending, Vm};
 use crate::lifecycle::world::{GUEST_IMAGE, LOCAL_VOLUME, NODES, World};
@@ -100,6 +101,24 @@ impl World {
             self.compare(&name)?;
         }
         Ok(())
+    }
+
+    /// Clones a disk on NFS that is large enough for an allocation map. It would slow other actions, so it does not stay.
+    pub fn copy_large_disk(&mut self) -> anyhow::Result<()> {
+        let vm = self.make_room("")?;
+        self.create_vm(&vm, NFS_VOLUME, 65 << 20)?;
+        self.write_to(&vm)?;
+        if self.one_in(2) {
+            self.start_vm(&vm)?;
+        }
+        self.cluster
+            .client
+            .run(&format!("vm clone {vm} copy --no-start"))?;
+        let mut copy = Vm::new(self.moment(&vm)?, vec![NFS_VOLUME]);
+        copy.devices = self.vm(&vm).devices;
+        self.model.vms.insert("copy".into(), copy);
+        self.delete_vm("copy")?;
+        self.delete_vm(&vm)
     }
 
     /// Half of the time, returns a `--volume` option and changes `volumes` accordingly.
