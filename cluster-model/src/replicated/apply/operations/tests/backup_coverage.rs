@@ -73,8 +73,16 @@ fn useless_schedules_have_warnings() {
 #[test]
 fn a_limited_schedule_runs_one_backup_at_a_time() {
     let mut scene = new_scene();
-    let id = scene.start(scene.clone_task("copy"));
-    scene.complete(id);
+    let vm = scene.world.running("web", 64, NodeId(1));
+    let token = scene.world.token(vm);
+    scene.world.done(Command::DisksMade { vm, token });
+    scene.world.desire(vm, Desired::Stopped);
+    scene.world.done(Command::Release {
+        vm,
+        node: NodeId(1),
+        expects: token,
+        reason: ReleaseReason::Stopped,
+    });
     let mut spec = nightly(scene.world.volume());
     spec.options.all_vms = true;
     spec.options.copy.bandwidth_max_bytes_s = 1 << 20;
