@@ -128,8 +128,9 @@ impl CopyService {
                 let map = checksum.map_to(offset);
                 store.save_data_map(volume, path, map).await;
                 if is_end {
+                    // No VM ever gets an image's token.
                     store
-                        .save_allocation(volume, path, disk.token, writer.written.clone())
+                        .save_allocation(volume, path, disk.token, writer.written.clone(), u64::MAX)
                         .await;
                     reporter.complete(offset, checksum.finish()).await;
                     return Ok(());
@@ -179,7 +180,13 @@ impl CopyService {
         };
         let (offset, written) = lease.bound(copy).await?;
         self.store
-            .save_allocation(&disk.volume, &disk.path, disk.token, written)
+            .save_allocation(
+                &disk.volume,
+                &disk.path,
+                disk.token,
+                written,
+                lease.deadline_ns(),
+            )
             .await;
         reporter.complete(offset, Vec::new()).await;
         Ok(())

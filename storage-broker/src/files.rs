@@ -124,7 +124,7 @@ impl Files for FileService {
         let ranges = DataRanges::decode(&request.ranges);
         let ranges = ranges.ok_or_else(|| Status::invalid_argument("the ranges are malformed"))?;
         self.store
-            .save_allocation(&volume, &path, token, ranges)
+            .save_allocation(&volume, &path, token, ranges, request.deadline_ns)
             .await;
         Ok(Response::new(wire::FileReply {}))
     }

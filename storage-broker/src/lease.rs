@@ -77,6 +77,10 @@ pub(crate) struct WriteLease {
 }
 
 impl WriteLease {
+    pub(crate) fn deadline_ns(&self) -> u64 {
+        self.deadline_ns.load(Ordering::SeqCst)
+    }
+
     /// Makes claims of the file that this call fills wait, if it is in a directory. Other storage fences the call.
     pub(crate) fn delay_claims(&self, volume: &VolumeUrl, path: DiskPath) {
         if volume.kind() == VolumeKind::Directory {
@@ -108,7 +112,7 @@ impl WriteLease {
 
 impl WriteGuard for WriteLease {
     fn allows_writes(&self) -> bool {
-        boottime_ns() < self.deadline_ns.load(Ordering::SeqCst)
+        boottime_ns() < self.deadline_ns()
     }
 }
 

@@ -157,7 +157,10 @@ impl Executor {
                 match vm.growth() {
                     Some(_) if incoming.is_none() => {
                         failpoint::reach("agent.before_grow").await?;
-                        broker.grow_disks(&self.state, &vm, token).await?;
+                        let until_ns = self.idle_until_ns(vm.id, token);
+                        broker
+                            .grow_idle_disks(&self.state, &vm, token, until_ns)
+                            .await?;
                     }
                     None if incoming.is_none() && vm.preparation_fills() => {
                         self.fill_stopped(vm.id, token).await?;

@@ -35,6 +35,18 @@ impl Executor {
         tokio::time::timeout(duration, ends).await.is_err()
     }
 
+    /// The time until which only this node's preparation writes a VM's disks, or 0.
+    pub(super) fn idle_until_ns(&self, vm: VmId, token: Token) -> u64 {
+        let deadline_ns = self.context.lease.view().deadline_ns;
+        let state = self.context.log.state();
+        let is_idle = state.vms.get(&vm).is_some_and(|vm| {
+            vm.ownership.owner.is_none()
+                && vm.ownership.token == token
+                && state.preparing_node(vm) == Some(self.context.me.node)
+        });
+        if is_idle { deadline_ns } else { 0 }
+    }
+
     /// Fills one disk in steps, under a token that is claimed and confirmed. Returns early if other work needs the VM.
     pub(super) async fn fill_stopped(&self, vm: VmId, token: Token) -> Result<(), StepError> {
         let (context, record) = (&self.context, self.vm(vm)?);

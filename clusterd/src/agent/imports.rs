@@ -19,6 +19,7 @@ impl Executor {
             log: &self.context.log,
             host: &self.context.host,
             dialer: &self.context.dialer,
+            lease: &self.context.lease,
             migration,
         };
         Ok(fetch.run().await?)

@@ -322,11 +322,19 @@ impl VolumeFiles {
     }
 
     /// Records where a complete copy has data. A failure only makes later copies of it slower.
-    pub(crate) async fn save_allocation(&self, (path, token): (&str, Token), ranges: &DataRanges) {
+    ///
+    /// Read the lease's `deadline_ns` first, and then check that the copy is still this node's.
+    pub(crate) async fn save_allocation(
+        &self,
+        (path, token): (&str, Token),
+        ranges: &DataRanges,
+        deadline_ns: u64,
+    ) {
         let request = wire::SaveAllocationRequest {
             file: Some(self.file(path)),
             token: token.0,
             ranges: ranges.encode(),
+            deadline_ns,
         };
         let save = async { in_time(self.client().await?.save_allocation(request)).await };
         if let Err(error) = save.await {

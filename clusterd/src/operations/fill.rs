@@ -78,7 +78,12 @@ async fn write(target: &Target<'_>, mut source: Source) -> Result<(), Fault> {
         let (fed, written) = tokio::join!(feed, write);
         written.map_err(|error| target.write_fault(error))?;
         if matches!(fed, Ok(true)) {
-            target.volume.save_allocation(file, &ranges).await;
+            let deadline_ns = target.attempt.member.lease.view().deadline_ns;
+            target.attempt.current()?;
+            target
+                .volume
+                .save_allocation(file, &ranges, deadline_ns)
+                .await;
         }
         target.checkpoint(position, matches!(fed, Ok(true))).await?;
         if fed? {

@@ -22,6 +22,7 @@ use crate::host::Host;
 use crate::host::volume_files::{self, VolumeFiles};
 use crate::log::Log;
 use crate::net::Dialer;
+use crate::node_lease::Lease;
 
 /// Pieces that wait for slow storage.
 const QUEUED_MAX: usize = 8;
@@ -119,6 +120,7 @@ pub(crate) struct Fetch<'a> {
     pub(crate) log: &'a Log,
     pub(crate) host: &'a Host,
     pub(crate) dialer: &'a Dialer,
+    pub(crate) lease: &'a Lease,
     pub(crate) migration: MigrationId,
 }
 
@@ -161,7 +163,15 @@ impl Fetch<'_> {
                 let (fed, written) = tokio::join!(feed, write);
                 written?;
                 let ranges = fed?;
-                volume.save_allocation(target, &ranges).await;
+                let deadline_ns = self.lease.view().deadline_ns;
+                let now = self.log.state();
+                if now
+                    .migrations
+                    .get(&self.migration)
+                    .is_some_and(|it| it.is_active())
+                {
+                    volume.save_allocation(target, &ranges, deadline_ns).await;
+                }
                 progress.finished_bytes += file.size_bytes;
                 failpoint::reach("remote.after_file").await?;
             } else if file.made {

@@ -69,9 +69,9 @@ pub(super) async fn grow(
 ) -> Result<wire::GrowDiskReply, Status> {
     let (volume, path) = (volume(request.volume)?, path(&request.path)?);
     let (size_bytes, token) = (request.size_bytes, token(request.token)?);
-    let grown = if request.is_idle {
+    let grown = if request.idle_until_ns > 0 {
         store
-            .grow_idle_disk(&volume, &path, size_bytes, token)
+            .grow_idle_disk(&volume, &path, size_bytes, token, request.idle_until_ns)
             .await
     } else {
         store.grow_disk(&volume, &path, size_bytes, token).await

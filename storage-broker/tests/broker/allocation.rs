@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::ids::Token;
+use host_util::clock::boottime_ns;
 use host_util::testing::wait_until;
 use nfs_server::{Config, Server};
 use proto::broker as wire;
@@ -82,13 +83,13 @@ impl Site {
         blocks
     }
 
-    async fn grow(&mut self, size_bytes: u64, is_idle: bool) {
+    async fn grow(&mut self, size_bytes: u64, idle_until_ns: u64) {
         let request = wire::GrowDiskRequest {
             volume: Some(volume(&self.url)),
             path: DISK.into(),
             size_bytes,
             token: self.token,
-            is_idle,
+            idle_until_ns,
         };
         self.broker.client.grow_disk(request).await.unwrap();
     }
@@ -109,10 +110,10 @@ async fn write_and_save(disk: &Arc<dyn Disk>, block: u64) {
 async fn map_survives_restarts_resizes_rekeys_and_migrations() {
     let mut site = Site::start().await;
     write_and_save(&site.next_owner().await, 1).await;
-    site.grow(2 * GIB, true).await;
+    site.grow(2 * GIB, u64::MAX).await;
     let source = site.next_owner().await;
     write_and_save(&source, 3).await;
-    site.grow(3 * GIB, false).await;
+    site.grow(3 * GIB, 0).await;
     site.claim().await;
     source.rekey(Token(site.token), TIMEOUT).await.unwrap();
     write_and_save(&source, 5).await;
@@ -170,6 +171,14 @@ async fn any_other_writer_makes_the_whole_file_count_as_data() {
         assert_eq!(site.data().await.len() as u64, GIB / BLOCK, "after {case}");
         recreate(&mut site).await;
     }
+}
+
+#[tokio::test]
+async fn version_that_settles_after_the_deadline_gets_no_map() {
+    let mut site = Site::start().await;
+    // A version takes 20 ms to settle.
+    site.grow(2 * GIB, boottime_ns() + 19_000_000).await;
+    assert_eq!(site.data().await.len() as u64, 2 * GIB / BLOCK);
 }
 
 async fn recreate(site: &mut Site) {

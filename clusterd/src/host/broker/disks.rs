@@ -56,6 +56,17 @@ impl Broker {
         vm: &Vm,
         token: Token,
     ) -> Result<(), BrokerError> {
+        self.grow_idle_disks(state, vm, token, 0).await
+    }
+
+    /// Like [`Broker::grow_disks`], and keeps the allocation maps of disks that nothing writes before `idle_until_ns`.
+    pub(crate) async fn grow_idle_disks(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        token: Token,
+        idle_until_ns: u64,
+    ) -> Result<(), BrokerError> {
         for disk in &vm.disks {
             let Some(size_bytes) = disk.grows_to else {
                 continue;
@@ -66,7 +77,7 @@ impl Broker {
                 path: file.path,
                 size_bytes,
                 token: token.0,
-                is_idle: vm.ownership.owner.is_none(),
+                idle_until_ns,
             };
             let what = "grow a disk";
             let grown = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {

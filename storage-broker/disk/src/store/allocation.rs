@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use cluster_model::ids::Token;
+use host_util::clock::boottime_ns;
 
 use super::nfs::NfsVolume;
 use super::{Store, VolumeError, VolumeRef};
@@ -14,13 +15,15 @@ use crate::nfs::{FileHandle, NfsClient, NfsError, Status};
 use crate::volume::{DiskPath, VolumeAddress};
 
 impl Store {
-    /// Records that a file under `token` has no data outside `ranges`. No guest may be using that token.
+    /// Records that a file under `token` has no data outside `ranges`. Nothing may write elsewhere in it before
+    /// `deadline_ns` on `CLOCK_BOOTTIME`. A version that is read later gets no map.
     pub async fn save_allocation(
         &self,
         volume: &VolumeRef,
         path: &DiskPath,
         token: Token,
         ranges: DataRanges,
+        deadline_ns: u64,
     ) {
         let VolumeAddress::Nfs(url) = volume.url.address() else {
             return;
@@ -29,6 +32,7 @@ impl Store {
         if let Ok(client) = export.client().await
             && let Ok(file) = find(&client, export.broker(), path).await
             && let Some(version) = export.settled_version(&client, &file, token).await
+            && boottime_ns() < deadline_ns
         {
             export
                 .write_map(&client, path, Record::settled(version, ranges))
@@ -36,18 +40,21 @@ impl Store {
         }
     }
 
-    /// Like [`Store::grow_disk`], for a disk that nothing writes. The added part is a hole even if the rest is unknown.
+    /// Like [`Store::grow_disk`], for a disk that nothing writes before `deadline_ns`. The added part is a hole even if
+    /// the rest is unknown.
     pub async fn grow_idle_disk(
         &self,
         volume: &VolumeRef,
         path: &DiskPath,
         size_bytes: u64,
         token: Token,
+        deadline_ns: u64,
     ) -> Result<(), VolumeError> {
         let ranges = self.data_ranges(volume, path).await;
         self.grow_disk(volume, path, size_bytes, token).await?;
         if let Some(ranges) = ranges {
-            self.save_allocation(volume, path, token, ranges).await;
+            self.save_allocation(volume, path, token, ranges, deadline_ns)
+                .await;
         }
         Ok(())
     }

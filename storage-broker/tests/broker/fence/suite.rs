@@ -308,7 +308,7 @@ async fn late_resize_cannot_truncate() {
         path: "d.raw".into(),
         size_bytes,
         token,
-        is_idle: false,
+        idle_until_ns: 0,
     };
     daemon.client.grow_disk(grow(2 * MIB, 3)).await.unwrap();
     assert_eq!(daemon.stat(url, "d.raw").await.size_bytes, 2 * MIB);
