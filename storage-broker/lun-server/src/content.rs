@@ -169,14 +169,16 @@ impl Content {
         }
     }
 
-    /// Returns segments to a thin array. A failure must not keep them from the volume.
-    pub(crate) fn unmap(&self, segments: &SegmentSet) {
+    /// Returns segments to a thin array. A failure returns `false`, and must not keep them from the volume.
+    pub(crate) fn unmap(&self, segments: &SegmentSet) -> bool {
         if let Content::Layout(lun) = self
             && let Err(error) = lun.unmap(segments.iter().map(Segment))
         {
             let error = ServerError::from(error);
             tracing::warn!(%error, "cannot return free space to the array");
+            return false;
         }
+        true
     }
 
     pub(crate) fn size_bytes(&self, id: LunFileId) -> Result<u64> {

@@ -5,6 +5,7 @@ mod files;
 mod liveness;
 mod locks;
 mod trims;
+mod unmap;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,6 +29,8 @@ use crate::runtime::{Runtime, Safeguard};
 const THREADS_MAX: usize = 96;
 /// The same for probes and heartbeats, which must not wait for those threads.
 const URGENT_THREADS_MAX: usize = 16;
+/// The same for unmapping deleted files, which is slow and must not take the threads of guests.
+const UNMAP_THREADS_MAX: usize = 2;
 
 pub(crate) struct Session {
     pub(crate) key: HostKey,
@@ -48,6 +51,7 @@ pub(crate) struct Session {
     released: Arc<tokio::sync::Mutex<Released>>,
     threads: Arc<Semaphore>,
     urgent_threads: Arc<Semaphore>,
+    unmap_threads: Arc<Semaphore>,
 }
 
 impl Session {
@@ -73,6 +77,7 @@ impl Session {
             released: Arc::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
             urgent_threads: Arc::new(Semaphore::new(URGENT_THREADS_MAX)),
+            unmap_threads: Arc::new(Semaphore::new(UNMAP_THREADS_MAX)),
         }
     }
 

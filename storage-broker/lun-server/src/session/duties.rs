@@ -18,6 +18,8 @@ use crate::runtime::Safeguard;
 const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// The pause after a failed duty, and the interval of the search for idle files.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Guests on a full LUN wait for the segments of a deleted file, so it is unmapped only for this long.
+const UNMAP_TIME_WHEN_FULL: Duration = Duration::from_secs(3);
 /// The files in one report of a scan. A learner's entries are limited to 32 KiB.
 const PAGE_FILES: usize = 16;
 
@@ -205,14 +207,12 @@ impl Session {
         };
         self.may_omit_drain(Safeguard::DrainBeforeDelete, file);
         let state = self.end_turn(file, known.held_since).await;
-        let deleted = self.work(move |content| {
-            let segments = content.delete(file)?;
-            if !state.is_reported {
-                content.unmap(&segments);
-            }
-            Ok((state, segments))
-        });
-        let (mut state, segments) = deleted.await?;
+        let deleted = self.work(move |content| Ok((content.delete(file)?, state)));
+        let (segments, mut state) = deleted.await?;
+        if !state.is_reported {
+            let deadline = self.runtime.now() + UNMAP_TIME_WHEN_FULL;
+            state = self.unmap(state, &segments, deadline).await?;
+        }
         state.is_reported = !self.runtime.omits(Safeguard::ReportEndsUnmap);
         drop(state);
         let mut pages: Vec<_> = segments.pages().collect();
