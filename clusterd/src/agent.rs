@@ -24,6 +24,7 @@ mod missing_files;
 pub mod permit;
 mod readiness_timer;
 mod report;
+mod space;
 mod step_error;
 pub mod summary;
 mod test_guest;
@@ -84,6 +85,8 @@ pub(crate) async fn run_with_san(context: AgentContext, san: San) {
         tasks: JoinSet::new(),
         ended: ended_tx,
     };
+    let moves = space::watch_moves(context.log.clone(), context.host.clone());
+    agent.tasks.spawn(moves);
     let mut state = context.log.raft.state();
     let mut table = context.host.monitors.table();
     let mut lease = context.lease.watch();

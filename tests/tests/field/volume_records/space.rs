@@ -112,3 +112,23 @@ async fn fill_pauses_before_it_empties_the_trash() -> anyhow::Result<()> {
     ensure!(fs::read(site.path("small").join(&web.disks[0].path))? == contents(1, 1));
     site.does("volume trash restore --vm old").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn live_move_is_aborted_when_space_runs_out() -> anyhow::Result<()> {
+    let Some((site, _small)) = start().await? else {
+        return Ok(());
+    };
+    site.does(&format!("vm create web {PC} --disk vol-a:2MiB"))
+        .await?;
+    site.cluster.arm("n1", "agent.before_send=hold")?;
+    site.does("--no-wait vm move-storage web --to-volume small")
+        .await?;
+    leave_free(&site, MIB).await?;
+    let is_aborted = async || {
+        let events = site.cluster.events().await?;
+        Ok(events.into_iter().find(|it| it.kind == "migration.aborted"))
+    };
+    let event = wait_until("the abort", is_aborted).await?;
+    ensure!(event.detail.contains(SHORTAGE), "{event:?}");
+    site.cluster.arm("n1", "")
+}
