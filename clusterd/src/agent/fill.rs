@@ -63,6 +63,9 @@ impl Executor {
             if self.skips_fill || !state.may_continue_fill(record) {
                 return Ok(());
             }
+            if let Some(why) = state.fill_source_fault(vm, disk) {
+                return Err(StepError::MissingFile(cluster_model::worded(&why)));
+            }
             context.host.check_space(&state, disk.volume, false)?;
             let (_watched, writer) = self.begin_writing(record, deadline_ns).await?;
             let step = broker.fill_part(&state, (vm, disk), writer, token, offset);

@@ -45,6 +45,10 @@ pub(super) async fn fill(attempt: &Attempt, vm: VmId) -> Result<Report, Fault> {
             continue;
         };
         failpoint::reach("fill.before_step").await?;
+        if let Some(why) = member.state().fill_source_fault(vm, &disk) {
+            let why = cluster_model::worded(&why);
+            return Err(Fault::Transient(format!("the fill is paused: {why}")));
+        }
         let space = member.host.check_space(&member.state(), disk.volume, false);
         space.map_err(|shortage| Fault::Transient(format!("the fill is paused: {shortage}")))?;
         let map = disk.map_file().ok_or_else(Fault::superseded)?;

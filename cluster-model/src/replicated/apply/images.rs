@@ -176,7 +176,7 @@ impl ClusterState {
         let detail = text!(ImageOnVolume, name, volume = self.volume_label(volume));
         let objects = vec![Object::Volume(volume)];
         self.note(entry, Severity::Info, objects, "image.added", detail, None);
-        self.replace_lost_images(name);
+        self.replace_lost_images(entry, name);
         Ok(Outcome::Nothing)
     }
 

@@ -75,6 +75,8 @@ messages! {
         "{path} is incomplete without the image whose checksum begins with {digest}; import that image, or scan its volume: clusterctl cluster recover --scan VOLUME"
     ImageNeedsRepair(name, fault, path)
         "the file {path} of image {name} is {fault}; import the same contents again: clusterctl image import FILE --name {name}"
+    DamagedImageIsOpen(name, vm)
+        "{vm} may still read the damaged file of image {name}; stop the VM and start it again"
     ImageDiffers(name)
         "the data differs from that of image {name}, which is unchanged; import its original source, or choose another name"
     ImageAlreadyThere(name, volume) "image {name} is already on {volume}"

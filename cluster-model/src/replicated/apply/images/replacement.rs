@@ -2,11 +2,11 @@
 
 use super::{bad, unknown};
 use crate::feature_levels::FILE_RECORDS;
-use crate::ids::{Name, Token, VolumeId};
+use crate::ids::{Name, Token, VmId, VolumeId};
 use crate::replicated::apply::{Applied, Entry};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
-    Backing, ClusterState, Image, ImageFault, ImageKind, Leftover, NodeRole, Vm,
+    Backing, ClusterState, Disk, Image, ImageFault, ImageKind, Leftover, NodeRole, Vm,
 };
 use crate::text::text;
 
@@ -171,25 +171,62 @@ impl ClusterState {
         Ok(outcome)
     }
 
-    /// Gives a new image to the disks that need its contents, and whose own image is unknown or missing.
-    pub(in crate::replicated::apply) fn replace_lost_images(&mut self, name: &Name) {
+    /// Gives a new image to the disks that need its contents, and whose own image is unknown, missing, or retired and damaged.
+    pub(in crate::replicated::apply) fn replace_lost_images(
+        &mut self,
+        entry: &Entry<'_>,
+        name: &Name,
+    ) {
         let image = self.images.get(name).filter(|it| {
             self.level >= FILE_RECORDS && it.kind == ImageKind::Disk && it.fault.is_none()
         });
         let Some(new) = image.and_then(|it| Backing::of(name, it, false)) else {
             return;
         };
-        let missing = self
-            .images
-            .iter()
-            .filter(|(_, it)| it.fault == Some(ImageFault::Missing));
-        let missing: Vec<Name> = missing.map(|(name, _)| name.clone()).collect();
+        let (mut lost, mut retired) = (Vec::new(), Vec::new());
+        for (name, old) in &self.images {
+            let is_missing = old.fault == Some(ImageFault::Missing);
+            let is_replaced = old.fault.is_some()
+                && old.is_retired(name)
+                && Backing::of(name, old, false).is_some_and(|it| it.accepts(&new));
+            if is_replaced {
+                retired.push((
+                    name.clone(),
+                    !is_missing && self.active_reader(old).is_some(),
+                ));
+            }
+            if is_missing || is_replaced {
+                lost.push(name.clone());
+            }
+        }
         self.change_backings(|backing| {
             if backing.accepts(&new)
-                && (Backing::reserves(&backing.image) || missing.contains(&backing.image))
+                && (Backing::reserves(&backing.image) || lost.contains(&backing.image))
             {
                 (backing.image, backing.image_bytes) = (name.clone(), new.image_bytes);
             }
         });
+        for (name, keep) in retired {
+            // If too many files await deletion, `release_retired_images` repeats this.
+            let _ = self.leave_image(entry, &name, keep);
+        }
+    }
+
+    /// Explains why a fill must not copy from the image of a VM's disk. Show the reason with [`crate::worded`].
+    pub fn fill_source_fault(&self, vm: VmId, disk: &Disk) -> Option<String> {
+        let (vm, name) = (self.vms.get(&vm)?, &disk.backing.as_ref()?.image);
+        let image = self.images.get(name)?;
+        // A repair does not change the file that a monitor has open.
+        let reads_damaged = vm.ownership.owner.is_some()
+            && self.deletions().any(|(file, trashed)| {
+                trashed.deletion > vm.started
+                    && file
+                        .deleted_image()
+                        .is_some_and(|(_, old)| old.fault.is_some() && old.content == image.content)
+            });
+        let name = image.original_name(name);
+        image
+            .repair_advice(name.as_str())
+            .or_else(|| reads_damaged.then(|| text!(DamagedImageIsOpen, name, vm = vm.name)))
     }
 }

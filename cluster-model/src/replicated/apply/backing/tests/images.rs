@@ -4,7 +4,7 @@ use super::*;
 use crate::TrashCommand;
 use crate::cluster::alert;
 use crate::operations::ImageSource;
-use crate::replicated::state::{Image, ImageKind};
+use crate::replicated::state::{Image, ImageFault, ImageKind};
 use crate::storage::records::image_reports;
 
 fn with_trash() -> World {
@@ -241,5 +241,41 @@ fn incomplete_file_blocks_the_removal_of_volumes_unless_it_is_in_the_trash() {
         import(&mut world, volume);
         world.done(restore);
         assert!(is_backed(&world, VmId(world.state.applied.0)));
+    }
+}
+
+#[test]
+fn fill_from_a_damaged_image_waits_for_a_repair_and_a_restart() {
+    for is_retired in [false, true] {
+        let mut world = world_with_image();
+        let (vm, old) = (create(&mut world, filled()), base(&world));
+        run(&mut world, vm);
+        let fault = |world: &World| {
+            let why = world.state.fill_source_fault(vm, &world.vm(vm).disks[0]);
+            why.map(|it| crate::worded(&it))
+        };
+        assert_eq!(fault(&world), None);
+        world.done(Command::Volume {
+            volume: old.volume,
+            change: VolumeChange::ImageChecked {
+                token: old.token,
+                fault: Some(ImageFault::Damaged),
+            },
+        });
+        if is_retired {
+            world.done(image(ImageChange::Retire));
+        }
+        assert!(fault(&world).unwrap().ends_with("--name base"));
+
+        assert!(copy(&mut world, importing("base", old.volume), "base"));
+        assert!(!has_alert(&world));
+        assert_eq!(backing_of(&world, vm).image, name("base"));
+        assert!(world.state.leftovers[&Leftover::key(old.volume, &old.path)].keep);
+        assert!(fault(&world).unwrap().contains("stop the VM"));
+        stop(&mut world, vm);
+        assert_eq!(fault(&world), None);
+        world.desire(vm, Desired::Running);
+        world.start(vm, NODE);
+        assert_eq!(fault(&world), None);
     }
 }
