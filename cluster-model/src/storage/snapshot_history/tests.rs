@@ -95,9 +95,22 @@ fn short_or_missing_file_costs_its_snapshot_and_the_older_ones() {
 #[test]
 fn pending_revert_returns_or_its_vm_is_refused() {
     let (mut lost, mut files) = lost_vm(true);
+    lost.ownership.owner = None;
     lost.reverts_to = Some(lost.snapshots[0].id);
     let vm = recover(&lost, &files).unwrap();
     assert_eq!(vm.reverts_to, Some(vm.snapshots[0].id));
     files.remove(&lost.snapshots[0].files[0].path);
+    assert!(recover(&lost, &files).is_none());
+}
+
+#[test]
+fn pending_revert_is_refused_once_an_owner_may_have_completed_it() {
+    let (mut lost, mut files) = lost_vm(true);
+    lost.reverts_to = Some(lost.snapshots[0].id);
+    assert!(recover(&lost, &files).is_none());
+    lost.ownership.owner = None;
+    for (_, token) in files.values_mut() {
+        token.0 += 1;
+    }
     assert!(recover(&lost, &files).is_none());
 }

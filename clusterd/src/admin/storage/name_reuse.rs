@@ -109,3 +109,51 @@ fn may_displace(who: &CallerIdentity, vm: &Name, file: &Leftover) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::access::Bearer;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn trashed(origin: Value) -> Leftover {
+        let trash = json!({ "deletion": 1, "origin": origin, "age_s": 0, "aged_at": 1 });
+        let file = json!({
+            "volume": 1, "path": "db.raw", "size_bytes": 512, "of": "db",
+            "since": 1, "token": 1, "at_ms": 0, "keep": true, "trash": trash,
+        });
+        serde_json::from_value(file).unwrap()
+    }
+
+    #[test]
+    fn only_an_administrator_displaces_the_files_of_others() {
+        let boot = cluster_model::Boot::Disk(Default::default());
+        let spec = json!({ "vcpus": 1, "memory_mib": 64, "boot": boot, "tags": ["shop"] });
+        let definition = json!({ "spec": spec, "disks": [] });
+        let disk = trashed(json!({ "deleted-vm": { "vm": 1, "definition": definition } }));
+        let stray = trashed(json!("deleted-file"));
+        let name = |text: &str| Name::new(text).unwrap();
+        for (role, tag, vm, file, expected) in [
+            (Role::Admin, None, "web", &stray, true),
+            (Role::Admin, Some("hr"), "db", &disk, false),
+            (Role::Operator, None, "db", &disk, true),
+            (Role::Operator, None, "web", &disk, false),
+            (Role::Operator, None, "db", &stray, false),
+            (Role::Operator, Some("shop"), "db", &disk, true),
+            (Role::Operator, Some("hr"), "db", &disk, false),
+        ] {
+            let who = CallerIdentity::Bearer(Bearer {
+                token: "t".into(),
+                user: name("ann"),
+                role,
+                tags: tag.into_iter().map(name).collect(),
+            });
+            assert_eq!(
+                may_displace(&who, &name(vm), file),
+                expected,
+                "{who:?} {vm}"
+            );
+        }
+    }
+}

@@ -44,6 +44,7 @@ mod tests {
 
     use cluster_model::NodeId;
     use cluster_model::storage::lun::HostKey;
+    use storage_disk::volume::{DeviceUrl, LunUrl};
     use tokio::sync::watch;
 
     use super::*;
@@ -60,7 +61,14 @@ mod tests {
     fn session(free_segments: u32) -> Session {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(1 << 20).unwrap();
-        let url = format!("lun:{}", file.path().display()).parse().unwrap();
+        let device = DeviceUrl {
+            path: file.path().into(),
+            id: None,
+        };
+        let url = LunUrl {
+            device,
+            is_whole: false,
+        };
         let usage = Use::Read;
         let array = HostDevice { url, usage }.attach().unwrap();
         let gate = Arc::new(Gate::new(&Tokio, array));

@@ -112,3 +112,21 @@ async fn disk_without_its_map_is_refused_until_the_map_is_given_up() -> anyhow::
     ensure!(site.cluster.vm("found").await?.image_disks.is_none());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scan_gives_a_reused_image_name_to_the_newest_file() -> anyhow::Result<()> {
+    let Some(mut site) = Site::start().await? else {
+        return Ok(());
+    };
+    let old = site.import("base", 1, "vol-a").await?;
+    site.wait_recorded(&old, "checksum").await?;
+    site.does("image delete base").await?;
+    let new = site.import("base", 2, "vol-a").await?;
+    site.wait_recorded(&new, "checksum").await?;
+
+    let url = site.cluster.local.volume_url();
+    start_successor_on(&mut site.cluster, url).await?;
+    site.does(SCAN).await?;
+    site.link("web", "base").await?;
+    site.check("web", 2, 2).await
+}

@@ -216,10 +216,11 @@ impl ClusterState {
     pub fn fill_source_fault(&self, vm: VmId, disk: &Disk) -> Option<String> {
         let (vm, name) = (self.vms.get(&vm)?, &disk.backing.as_ref()?.image);
         let image = self.images.get(name)?;
+        let started = vm.pc().map_or(vm.ownership.since, |_| vm.started);
         // A repair does not change the file that a monitor has open.
         let reads_damaged = vm.ownership.owner.is_some()
             && self.deletions().any(|(file, trashed)| {
-                trashed.deletion > vm.started
+                trashed.deletion > started
                     && file
                         .deleted_image()
                         .is_some_and(|(_, old)| old.fault.is_some() && old.content == image.content)

@@ -279,3 +279,13 @@ fn fill_from_a_damaged_image_waits_for_a_repair_and_a_restart() {
         assert_eq!(fault(&world), None);
     }
 }
+
+#[test]
+fn original_of_a_moved_image_goes_to_the_trash() {
+    let mut world = with_trash();
+    let (old, library) = (base(&world), add_library(&mut world));
+    assert!(copy(&mut world, moving(library), "base"));
+    assert!(delete_files(&mut world).is_empty());
+    let (file, _) = world.state.trash_on(old.volume).next().unwrap();
+    assert_eq!(file.deleted_image(), Some((&name("base"), &old)));
+}
