@@ -13,7 +13,7 @@ const KINDS: [(&str, &str, &str, FenceClass, &str); 7] = [
     ("NFS", "storage.md#add-an-nfs-export", "nfs://HOST/EXPORT", FenceClass::GidToken, "no"),
     ("SMB", "smb.md", "smb://SERVER/SHARE", FenceClass::SmbSession, "yes"),
     ("RBD", "ceph.md", "rbd:POOL", FenceClass::RbdBlocklist, "yes"),
-    ("LUN", "san.md", "lun:/PATH", FenceClass::Reservation, "in the array"),
+    ("LUN", "san.md", "lun:/PATH", FenceClass::Reservation, "yes"),
     ("Directory", "storage.md#directories", "dir:/PATH", FenceClass::Time, "yes"),
     ("Device", "storage.md#block-devices", "dev:/PATH", FenceClass::None, "no"),
     ("Fenced device", "san.md#fence-a-whole-device", "dev:/PATH?fence=scsi-pr", FenceClass::Reservation, "no"),

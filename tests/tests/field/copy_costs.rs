@@ -68,8 +68,7 @@ async fn copies_of_a_sparse_terabyte_cost_its_data() -> anyhow::Result<()> {
     costs(0, "vm move-storage web --to-volume own").await?;
 
     cluster.start_vm("web").await?;
-    counter::counted(&cluster, "web").await?;
-    costs(0, "vm move-storage web --to-volume vol-a").await?;
+    costs(0, "vm move-storage web --to-volume vol-a").await?; counter::counts_beyond(&cluster, "web", 0).await?;
     costs(1, "vm clone web copy --no-start").await?;
     cluster.does("vm stop web --force").await?;
     let export = async {

@@ -15,7 +15,7 @@ const HEURISTICS: &[&str] = &[
     "crate::remote::protocol",
     "crate::scheduling",
     "crate::storage::paths",
-    "crate::storage::trash",
+    "crate::storage::space", "crate::storage::trash",
 ];
 
 struct Module {

@@ -154,6 +154,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/backups/{backup}/undelete": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Takes a deleted or pruned backup out of the trash. Needs format level 5. */
+        post: operations["VmBackupUndelete"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/backups/{backup}/verify": {
         parameters: {
             query?: never;
@@ -627,6 +644,23 @@ export interface paths {
         put?: never;
         /** Creates an image from a disk of a running or stopped VM, or from one of its snapshots. */
         post: operations["ImageCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/images/{image}/move": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Moves an image to another volume. No VM that reads it may be running. */
+        post: operations["ImageMove"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2203,7 +2237,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Makes a VM's disks independent of their images. A running VM's disks are filled in place. Those of a stopped VM are copied, and must be on one volume. */
+        /** Makes a VM's disks independent of their images. They are filled in place. On shared storage without a fence, and before format level 5, those of a stopped VM are copied instead, and must be on one volume. */
         post: operations["VmUnlink"];
         delete?: never;
         options?: never;
@@ -2327,6 +2361,23 @@ export interface paths {
         get: operations["VolumeHistory"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/volumes/{volume}/purge-backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Permanently deletes backups that are in the trash. Needs format level 5. */
+        post: operations["VmBackupPurge"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2889,6 +2940,8 @@ export interface components {
             vms_all: number;
             /** Format: int64 */
             vms_running: number;
+            /** @description The VMs that have data, but no backup from the last eight days on a volume that holds none of their disks. */
+            vms_without_backup: number | null;
             /** Format: int64 */
             volumes: number;
             /** @description The nodes that have a Raft vote. */
@@ -3653,6 +3706,8 @@ export interface components {
              * @description When it was imported.
              */
             at: string | null;
+            /** @description `missing` or `damaged`, if the image must be imported again. */
+            fault: string;
             kind: components["schemas"]["ImageKind"];
             name: string;
             /** @description Its file on the volume. */
@@ -4329,7 +4384,7 @@ export interface components {
             error_code: string;
             /** @description `op-12`, `m-13` for a migration, or `drain-NODE`. */
             id: string;
-            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, image-create, image-download, vm-import, move-storage, shutdown, apply, validate, migration or drain. */
+            /** @description clone, backup, restore, verify, prune, backup-delete, image-import, image-create, image-download, image-move, vm-import, move-storage, shutdown, apply, validate, backup-undelete, backup-purge, migration or drain. */
             kind: string;
             /** @description The node that works on it. */
             node: string;
@@ -4646,6 +4701,8 @@ export interface components {
         /** @description Reply to Operations.ScheduleList. */
         ScheduleListReply: {
             schedules: components["schemas"]["ScheduleView"][];
+            /** @description The VMs that `ClusterStatusReply.vms_without_backup` counts; at most 1,000. */
+            vms_without_backup: string[];
         };
         /** @description The state of one VM's scheduled backups. */
         ScheduleResult: {
@@ -4670,11 +4727,22 @@ export interface components {
         };
         /** @description Which VMs to back up, where and how often. */
         ScheduleSpec: {
+            /** @description Select every VM, including future ones. This and the following fields need format level 5. */
+            all_vms: boolean;
+            /**
+             * Format: int64
+             * @description Run one backup at a time, with this limit before compression: at least 1 MiB/s, or 0 for none.
+             */
+            bandwidth_max_bytes_s: number;
+            /** @description Compress the disks with zstd, unless the volume's backups are encrypted. */
+            compress: boolean;
             /**
              * Format: int64
              * @description 10 seconds to 366 days.
              */
             every_s: number;
+            /** @description The disks to leave out, each as VM:SLOT, such as `db:1`. A disk without a `slot` has its position, from 0. */
+            excluded_disks: string[];
             /**
              * Format: int64
              * @description Backups are due at this offset from the Unix epoch, plus any number of intervals.
@@ -4684,6 +4752,8 @@ export interface components {
             retention: components["schemas"]["Retention"] | null;
             /** @description Also every VM with one of these tags. */
             tags: string[];
+            /** @description The IANA time zone whose clock `offset_s` refers to, such as Europe/Berlin. Default: UTC. */
+            time_zone: string;
             /**
              * Format: int64
              * @description The interval at which all backups of each VM on the volume are verified; 0 for never. Needs format level 4.
@@ -4695,11 +4765,22 @@ export interface components {
         };
         /** @description Which VMs to back up, where and how often. */
         ScheduleSpecInput: {
+            /** @description Select every VM, including future ones. This and the following fields need format level 5. */
+            all_vms?: boolean;
+            /**
+             * Format: int64
+             * @description Run one backup at a time, with this limit before compression: at least 1 MiB/s, or 0 for none.
+             */
+            bandwidth_max_bytes_s?: number;
+            /** @description Compress the disks with zstd, unless the volume's backups are encrypted. */
+            compress?: boolean;
             /**
              * Format: int64
              * @description 10 seconds to 366 days.
              */
             every_s?: number;
+            /** @description The disks to leave out, each as VM:SLOT, such as `db:1`. A disk without a `slot` has its position, from 0. */
+            excluded_disks?: string[];
             /**
              * Format: int64
              * @description Backups are due at this offset from the Unix epoch, plus any number of intervals.
@@ -4709,6 +4790,8 @@ export interface components {
             retention?: components["schemas"]["RetentionInput"] | null;
             /** @description Also every VM with one of these tags. */
             tags?: string[];
+            /** @description The IANA time zone whose clock `offset_s` refers to, such as Europe/Berlin. Default: UTC. */
+            time_zone?: string;
             /**
              * Format: int64
              * @description The interval at which all backups of each VM on the volume are verified; 0 for never. Needs format level 4.
@@ -4731,6 +4814,8 @@ export interface components {
             /** @description One for each VM that the schedule covers. */
             results: components["schemas"]["ScheduleResult"][];
             spec: components["schemas"]["ScheduleSpec"] | null;
+            /** @description Likely mistakes in the definition, such as a tag that no VM has. */
+            warnings: string[];
         };
         /** @description How drains, the load balancer and failover treat a VM. */
         SchedulingPolicy: {
@@ -4863,6 +4948,8 @@ export interface components {
             drain_tries_max: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms: number | null;
+            /** @description Copy an image in full before its new VM starts, unless the disk is linked. */
+            full_copies: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
             /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
@@ -4899,6 +4986,8 @@ export interface components {
             quarantine_s: number | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min: number | null;
+            /** @description Let copies use the free space that is reserved for guests and for the trash. */
+            skip_space_check: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
             /** @description Whether VMs on fenced storage keep running without a quorum. */
@@ -4954,6 +5043,8 @@ export interface components {
             drain_tries_max?: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms?: number | null;
+            /** @description Copy an image in full before its new VM starts, unless the disk is linked. */
+            full_copies?: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
             /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
@@ -4990,6 +5081,8 @@ export interface components {
             quarantine_s?: number | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min?: number | null;
+            /** @description Let copies use the free space that is reserved for guests and for the trash. */
+            skip_space_check?: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
             /** @description Whether VMs on fenced storage keep running without a quorum. */
@@ -5172,6 +5265,16 @@ export interface components {
              */
             retention_s: number;
         };
+        /** @description A backup's stay in the trash. */
+        TrashedBackup: {
+            /** Format: date-time */
+            deleted_at: string | null;
+            /**
+             * Format: int64
+             * @description The remaining time. It is updated about once an hour.
+             */
+            expires_in_s: number;
+        };
         /** @description A file in the trash. */
         TrashedFile: {
             /** Format: date-time */
@@ -5187,7 +5290,7 @@ export interface components {
              */
             expires_in_s: number;
             path: string;
-            /** @description Why it is in the trash: `vm-deleted`, `disk-replaced`, `disk-moved` or `file-deleted`. */
+            /** @description Why it is in the trash: `vm-deleted`, `disk-replaced`, `disk-moved`, `image-deleted` or `file-deleted`. */
             reason: string;
             /** Format: int64 */
             size_bytes: number;
@@ -5269,6 +5372,8 @@ export interface components {
             growth: components["schemas"]["DiskGrowth"][];
             /** @description Unset in a dry run, and below level 3. */
             operation: components["schemas"]["OperationView"] | null;
+            /** @description The files in the trash that are deleted permanently, because new disks take their names. */
+            purged: string[];
         };
         /** @description Reply to Operations.VmBackupList. */
         VmBackupListReply: {
@@ -5277,6 +5382,8 @@ export interface components {
         };
         /** @description A VM backup. */
         VmBackupView: {
+            /** @description The numbers of the disks that its schedule has left out. They are restored blank. */
+            excluded_disks: number[];
             /**
              * Format: int64
              * @description The space that its own files occupy.
@@ -5297,6 +5404,8 @@ export interface components {
             schedule: string;
             /** Format: date-time */
             taken_at: string | null;
+            /** @description Set if the backup is in the trash. */
+            trashed: components["schemas"]["TrashedBackup"] | null;
             /** @description With `retention`: keep, needed (by a backup that is kept) or remove. */
             verdict: string;
             vm: string;
@@ -5728,6 +5837,8 @@ export interface components {
              * @description Its current fencing token.
              */
             token: number;
+            /** @description Whether its last run or export may have ended without flushing its disks. Unset while it has an owner. */
+            unflushed: boolean | null;
             /** @description Why a stopped VM's disk files are missing or smaller than requested, and what to do. Empty while `preparing` is set. */
             unprepared: string;
             /** Format: int64 */
@@ -5773,11 +5884,30 @@ export interface components {
         VolumeFilesReply: {
             definitions: components["schemas"]["VmDefinition"][];
             files: components["schemas"]["VolumeFile"][];
+            /**
+             * Format: int64
+             * @description With `measure`: its free space.
+             */
+            free_bytes: number;
+            /** @description With `definitions`: the images that this cluster does not have. VolumeFileLeave with `keep` registers one. */
+            images: components["schemas"]["VolumeFile"][];
+            /** @description With `definitions`: the unused files that an unfinished copy has left. */
+            incomplete: string[];
             next_page: string;
             /** @description With `definitions`: the other clusters that own VMs on the volume, by remote name or ID. */
             other_owners: string[];
+            /**
+             * Format: int64
+             * @description With `measure`: the volume's size.
+             */
+            size_bytes: number;
             /** @description With `definitions`: the files that a stored definition assigns to an existing VM, whose record lacks them. */
             unattached: components["schemas"]["VolumeFile"][];
+            /**
+             * Format: int64
+             * @description With `measure`: the space that the files in `paths` occupy together.
+             */
+            used_bytes: number;
         };
         /** @description Reply to History.VolumeHistory. */
         VolumeHistoryReply: {
@@ -6059,6 +6189,7 @@ export interface operations {
                 retention_weekly?: number;
                 retention_monthly?: number;
                 page_token?: string;
+                trashed?: boolean;
                 /** @description Return the node's last known state without asking a quorum. */
                 stale_ok?: components["parameters"]["stale_ok"];
                 /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
@@ -6247,6 +6378,51 @@ export interface operations {
                     name?: string;
                     start?: boolean;
                     /** @description The volume for all disks. Default: the volumes named in the backup. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupUndelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                backup: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
                     volume?: string;
                 };
             };
@@ -7266,6 +7442,52 @@ export interface operations {
                     /** @description The VM to copy. */
                     vm?: string;
                     /** @description The volume for the image. Default: the disk's. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ImageMove: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                image: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The destination. */
                     volume?: string;
                 };
             };
@@ -11593,10 +11815,14 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Attach the volume to all nodes, including future ones. */
+                    all_nodes?: boolean;
                     /** @description New credentials for an SMB share or RBD pool. Its VMs may keep running. */
                     credentials?: components["schemas"]["StorageCredentialsInput"] | null;
                     /** @description Send one unencrypted MOUNT request, and store the root file handle in the URL. */
                     mount_in_clear?: boolean;
+                    /** @description The nodes that reach the volume from now on. It cannot be combined with other changes. Empty: no change. */
+                    nodes?: string[];
                     /** @description The CA certificates for the server, in PEM. Default: the current ones, unless the URL has `tls=off`. */
                     tls_ca?: string;
                     /** @description The new address, in the format of VolumeAddRequest. Empty: change only the credentials. */
@@ -11788,6 +12014,52 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VolumeHistoryReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    VmBackupPurge: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                volume: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description The names of up to 256 backups of one VM. */
+                    backups?: string[];
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
+                };
+            };
+            /** @description The operation has started. `Location` is its path. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["OperationView"];
                 };
             };
             503: components["responses"]["Error"];

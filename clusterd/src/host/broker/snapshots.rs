@@ -261,6 +261,7 @@ impl Broker {
         let file = file(state, vm.id, disk, &self.relays)?;
         let (path, backed) = self.disk_files(state, disk, uid)?;
         let request = wire::ReadDiskRequest {
+            snapshot_disk_bytes: 0,
             volume: file.volume,
             path,
             backed,

@@ -369,7 +369,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
         image(ImageChange::Delete),
         image(ImageChange::Retire),
         Command::Volume {
-            volume,
+            volume: VolumeId(1),
             change: crate::replicated::command::VolumeChange::SetNodes {
                 nodes: Default::default(),
             },

@@ -58,6 +58,8 @@ export const SETTINGS: Record<Name, Setting> = {
   losses_max: { group: "Recovery", title: "Losses until quarantine", hint: "Of one node, within an hour." },
   quarantine_s: { group: "Recovery", title: "Quarantine duration", hint: "After the node's last loss.", unit: "s", zero: "Until uncordoned" },
   trash_retention_s: { group: "Recovery", title: "Keep deleted disks for", hint: "A volume that is almost full deletes them earlier.", unit: "s", zero: "No trash" },
+  full_copies: { group: "Recovery", title: "Copy images before the start", hint: "New VMs start later, but their disk files are always complete." },
+  skip_space_check: { group: "Recovery", title: "Skip the space check", hint: "A copy can then empty the trash, and pause guests on a full volume." },
   backup_every_h: { group: "Cluster backups", title: "Interval", hint: "These backups contain no disk data.", unit: "h", zero: "Only on request" },
   backups_kept: { group: "Cluster backups", title: "Backups to keep", hint: "On each node and on the volume." },
   backup_volume: { group: "Cluster backups", title: "Volume", hint: "It receives a copy of each backup.", zero: "None" },

@@ -1,1 +1,0 @@
-import{i as n,R as r,a as s,a5 as i,$ as a}from"./index-Crh4-iPP.js";function l(){const e=n("SettingsGet",{},r).data;if(!e)return null;const t=e.trash_retention_s;return t?s(a,{children:["Deleted disks stay in the trash for ",i(t*1e3),", unless their volume is almost full."]}):s("strong",{children:"The trash is off, so disks are deleted permanently."})}export{l as T};
