@@ -87,7 +87,8 @@ pub async fn counted(cluster: &TestCluster, name: &str) -> anyhow::Result<Counte
 }
 
 pub fn read_counted(disk: &Path) -> anyhow::Result<Counters> {
-    let content = std::fs::read(disk)?;
+    let mut content = [0; 520];
+    std::io::Read::read_exact(&mut std::fs::File::open(disk)?, &mut content)?;
     let number = |at: usize| content.get(at..)?.first_chunk().copied();
     Ok(Counters {
         number: u32::from_le_bytes(number(512).context("a disk")?),

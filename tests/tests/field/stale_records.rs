@@ -167,3 +167,42 @@ async fn revert_without_a_snapshot_file_fails_and_can_be_cancelled() -> anyhow::
     cluster.start_vm("db").await?;
     cluster.wait_progress("db").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn definitions_outlive_the_identity_of_their_volume() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(1)).await?;
+    let [old, new] = ["old", "new"].map(|name| cluster.local.plan.folder.join(name));
+    std::fs::create_dir(&old)?;
+    cluster
+        .does(&format!("-y volume add old dir:{}", old.display()))
+        .await?;
+    cluster
+        .does("vm create db --memory 48 --disk old:4MiB --no-start")
+        .await?;
+    let uuid = cluster.vm("db").await?.spec.and_then(|it| it.uuid);
+    let definition = old.join(format!(
+        ".baton-vms/{}.json",
+        uuid.clone().unwrap_or_default()
+    ));
+    wait_until("the definition", async || {
+        anyhow::Ok(definition.exists().then_some(()))
+    })
+    .await?;
+    ensure!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([&old, &new])
+            .status()?
+            .success()
+    );
+    std::fs::remove_file(new.join(".baton-volume.json"))?;
+    cluster.does("-y vm delete db --purge").await?;
+    cluster.does("-y volume remove old").await?;
+
+    cluster
+        .does(&format!("-y volume add new dir:{}", new.display()))
+        .await?;
+    cluster.does("-y cluster recover --scan new").await?;
+    ensure!(cluster.vm("db").await?.spec.and_then(|it| it.uuid) == uuid);
+    Ok(())
+}

@@ -4948,7 +4948,7 @@ export interface components {
             drain_tries_max: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms: number | null;
-            /** @description Copy an image in full before its new VM starts, unless the disk is linked. */
+            /** @description Whether a disk gets a full copy of its image before its VM starts, unless it is linked. */
             full_copies: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
@@ -4986,13 +4986,13 @@ export interface components {
             quarantine_s: number | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min: number | null;
-            /** @description Let copies use the free space that is reserved for guests and for the trash. */
+            /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
             skip_space_check: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
             /** @description Whether VMs on fenced storage keep running without a quorum. */
             storage_leases: boolean | null;
-            /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies: string | null;
@@ -5043,7 +5043,7 @@ export interface components {
             drain_tries_max?: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms?: number | null;
-            /** @description Copy an image in full before its new VM starts, unless the disk is linked. */
+            /** @description Whether a disk gets a full copy of its image before its VM starts, unless it is linked. */
             full_copies?: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
@@ -5081,13 +5081,13 @@ export interface components {
             quarantine_s?: number | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min?: number | null;
-            /** @description Let copies use the free space that is reserved for guests and for the trash. */
+            /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
             skip_space_check?: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
             /** @description Whether VMs on fenced storage keep running without a quorum. */
             storage_leases?: boolean | null;
-            /** @description How long deleted disks stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s?: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies?: string | null;

@@ -401,6 +401,9 @@ impl AdminService {
         let files = definition_files::file_sizes(&broker, state, volume)
             .await
             .map_err(failed)?;
+        for definition in stored.values_mut() {
+            definition.follow_identity(state, volume, &files);
+        }
         let unattached = definition_files::unattached(state, volume, &stored, &files);
         let described = self.described_files(state, volume, &files).await?;
         let own = definition_files::wanted(state, volume);

@@ -129,6 +129,24 @@ impl Stored {
         (old != Some(&new)).then_some(new)
     }
 
+    /// Gives the volume that holds this definition its present UUID, in case its identity file was replaced.
+    pub(super) fn follow_identity(
+        &mut self,
+        state: &ClusterState,
+        volume: &Volume,
+        files: &FileSizes,
+    ) {
+        let is_here = |disk: &&proto::admin::DiskSpec| {
+            files.contains_key(&disk.path) && self.volume(state, &disk.volume).is_none()
+        };
+        if self.paths_on(volume).next().is_none()
+            && let Some(disk) = self.spec.disks.iter().find(is_here)
+        {
+            self.volumes
+                .insert(disk.volume.clone(), volume.uuid.clone());
+        }
+    }
+
     /// Lists the names of its disk files on a volume.
     fn paths_on<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a String> {
         let disks = self.spec.disks.iter();
@@ -402,7 +420,11 @@ pub async fn update(
         FileSizes::new()
     };
     let after_departure = |it: &Stored| it.after_departure(state, volume);
-    let is_obsolete = |it: &Stored| it.is_obsolete(state, volume, &disks);
+    let is_obsolete = |it: &Stored| {
+        let mut it = it.clone();
+        it.follow_identity(state, volume, &disks);
+        it.is_obsolete(state, volume, &disks)
+    };
     for name in others {
         if !is_obsolete(&stored[&name]) && after_departure(&stored[&name]).is_none() {
             continue;
