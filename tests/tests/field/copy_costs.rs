@@ -50,10 +50,10 @@ async fn copies_of_a_sparse_terabyte_cost_its_data() -> anyhow::Result<()> {
         )
         .await?;
 
-    let costs = async |tables: u64, command: &str| {
+    let costs = async |command: &str| {
         println!("{command}");
-        let bytes_max = 3 * DATA_BYTES + tables * TABLE_BYTES;
-        reads_at_most(&cluster, bytes_max, cluster.does(command))
+
+        reads_at_most(&cluster, 3 * DATA_BYTES, cluster.does(command))
             .await
             .map(drop)
     };
@@ -62,14 +62,24 @@ async fn copies_of_a_sparse_terabyte_cost_its_data() -> anyhow::Result<()> {
         "qemu-img convert -f raw -O raw \"$DISK0\" {}",
         exported.display()
     );
-    costs(0, "vm backup web --to-volume own").await?;
-    costs(0, "vm unlink web").await?;
-    costs(0, "vm snapshot create web first").await?;
-    costs(0, "vm move-storage web --to-volume own").await?;
+    costs("vm backup web --to-volume own").await?;
+    costs("vm unlink web").await?;
+    costs("vm snapshot create web first").await?;
+    costs("vm move-storage web --to-volume own").await?;
 
     cluster.start_vm("web").await?;
-    costs(0, "vm move-storage web --to-volume vol-a").await?; counter::counts_beyond(&cluster, "web", 0).await?;
-    costs(1, "vm clone web copy --no-start").await?;
+    costs("vm move-storage web --to-volume vol-a").await?;
+    counter::counts_beyond(&cluster, "web", 0).await?;
+    // The clone reads its temporary snapshot's table, and so does the merge of that snapshot.
+    let clone = async {
+        cluster.does("vm clone web copy --no-start").await?;
+        let is_merged = async || {
+            let files = cluster.does("volume files vol-a").await?;
+            anyhow::Ok((files.matches(".snap").count() == 1).then_some(()))
+        };
+        host_util::testing::wait_until("the merge", is_merged).await
+    };
+    reads_at_most(&cluster, 3 * DATA_BYTES + 2 * TABLE_BYTES, clone).await?;
     cluster.does("vm stop web --force").await?;
     let export = async {
         cluster
@@ -79,9 +89,9 @@ async fn copies_of_a_sparse_terabyte_cost_its_data() -> anyhow::Result<()> {
     };
     reads_at_most(&cluster, 3 * DATA_BYTES, export).await?;
 
-    costs(0, "image create template --from-vm copy").await?;
+    costs("image create template --from-vm copy").await?;
     cluster.start_vm("copy").await?;
-    costs(0, "vm move-storage copy --to-volume own").await?;
+    costs("vm move-storage copy --to-volume own").await?;
     let moved = directory
         .path()
         .join(&cluster.vm("copy").await?.disks[0].path);
