@@ -17,7 +17,11 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "for_want_of_room",
         "public in release 3007003; the planner now reports why a VM has no place",
     ),
-    ("compare_volume", "public in release 06f013d; the daemon also passes the records of files"), (
+    (
+        "compare_volume",
+        "public in release 06f013d; the daemon also passes the records of files",
+    ),
+    (
         "rules_of",
         "public in release 3007003; the planners use the fleet's occupancy",
     ),

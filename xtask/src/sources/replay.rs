@@ -15,7 +15,8 @@ const HEURISTICS: &[&str] = &[
     "crate::remote::protocol",
     "crate::scheduling",
     "crate::storage::paths",
-    "crate::storage::space", "crate::storage::trash",
+    "crate::storage::space",
+    "crate::storage::trash",
 ];
 
 struct Module {

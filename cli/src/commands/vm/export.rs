@@ -264,7 +264,10 @@ async fn await_external_end(
         tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, name).await {
             Ok(vm) if has_ended(&vm, export) => {
-                return CliError::Local(match start_failure(connection, name, export).await { Some(cause) => format!("the export of {name} has ended: {cause}"), None => describe_end(name, &vm.held) });
+                return CliError::Local(match start_failure(connection, name, export).await {
+                    Some(cause) => format!("the export of {name} has ended: {cause}"),
+                    None => describe_end(name, &vm.held),
+                });
             }
             Err(error) if !error.is_connection_error() => return error,
             // Any other node can answer instead.
@@ -275,10 +278,19 @@ async fn await_external_end(
 }
 
 /// Finds the reason that the export could not start, if that is why it has ended.
-async fn start_failure(connection: &mut Connection, name: &str, export: Option<u64>) -> Option<String> {
- let request = EventsRequest { object: format!("vm/{name}"), kind_prefix: "vm.start-failed".into(), after_index: export?, ..Default::default() };
- let mut events = connection.api.events(request).await.ok()?.into_inner();
- Some(events.message().await.ok()??.detail)
+async fn start_failure(
+    connection: &mut Connection,
+    name: &str,
+    export: Option<u64>,
+) -> Option<String> {
+    let request = EventsRequest {
+        object: format!("vm/{name}"),
+        kind_prefix: "vm.start-failed".into(),
+        after_index: export?,
+        ..Default::default()
+    };
+    let mut events = connection.api.events(request).await.ok()?.into_inner();
+    Some(events.message().await.ok()??.detail)
 }
 
 #[cfg(test)]

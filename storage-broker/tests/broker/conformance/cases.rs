@@ -56,7 +56,8 @@ pub enum Case {
 /// `class` is the fence class that certification must assign.
 pub async fn run_all<F: Fixture>(fixture: F, class: &str) {
     let cases = [
-        Case::Heartbeat, Case::Holes,
+        Case::Heartbeat,
+        Case::Holes,
         Case::Probe,
         Case::AfterEviction(Write::Data),
         Case::AfterEviction(Write::Zeroes { may_free: false }),

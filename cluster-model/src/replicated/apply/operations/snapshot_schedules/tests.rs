@@ -144,7 +144,17 @@ fn retention_must_fit_the_limit_on_snapshots() {
 #[test]
 fn fill_does_not_delay_a_scheduled_snapshot() {
     let (mut world, vm) = stopped();
-    let change = crate::replicated::state::ImageChange::Begin { kind: Default::default(), volume: world.volume(), size_bytes: 1 << 20, through: crate::ids::NodeId(1) }; world.done(Command::Image { name: name("base"), change }); world.state.vms.get_mut(&vm).unwrap().disks[0].backing = Some(Box::new(Backing {
+    let change = crate::replicated::state::ImageChange::Begin {
+        kind: Default::default(),
+        volume: world.volume(),
+        size_bytes: 1 << 20,
+        through: crate::ids::NodeId(1),
+    };
+    world.done(Command::Image {
+        name: name("base"),
+        change,
+    });
+    world.state.vms.get_mut(&vm).unwrap().disks[0].backing = Some(Box::new(Backing {
         image: name("base"),
         image_bytes: 1 << 20,
         digest: "0123456789abcdef".into(),
