@@ -234,7 +234,7 @@ async fn changed_pieces(
     Ok((pieces, offset))
 }
 
-/// What is known about a file's data, beyond the holes that the file reports.
+/// The location of a file's data, in addition to the holes that the file reports.
 enum Layout {
     /// Only an image has a map that lists holes.
     Disk(DataMap),

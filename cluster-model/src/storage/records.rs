@@ -14,7 +14,7 @@ use crate::replicated::state::{
     split_map_path,
 };
 
-/// What the log knows about the files of one volume.
+/// The files of one volume, as the log records them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KnownFiles(BTreeMap<String, Known>);
 

@@ -21,7 +21,7 @@ pub struct FileRecord {
     pub contents: Contents,
 }
 
-/// What a file holds.
+/// The kind of data in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Contents {

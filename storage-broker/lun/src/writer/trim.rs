@@ -12,7 +12,7 @@ use crate::error::{Defect, Result};
 use crate::geometry::Segment;
 use crate::record::{Bypass, Record};
 
-/// What a writer remembers of its discards. It has at most one entry for each of the file's blocks and segments.
+/// A writer's record of its discards. It has at most one entry for each of the file's blocks and segments.
 #[derive(Default)]
 pub(super) struct Trims {
     /// The blocks that are known to be zero while no request is running. A block is marked *before* it is zeroed or

@@ -22,7 +22,7 @@ pub enum Auxiliary {
     Image,
 }
 
-/// What the cluster knows after its recovery.
+/// The cluster's state after its recovery.
 #[derive(Clone, Copy, PartialEq)]
 enum Knowledge {
     Everything,
@@ -34,7 +34,7 @@ enum Knowledge {
 /// A file to lose.
 struct Loss {
     file: StoredFile,
-    /// What a refusal of the disk must say, if the loss justifies one.
+    /// The text that a refusal of the disk must contain, if the loss justifies one.
     cause: Option<&'static str>,
 }
 

@@ -25,7 +25,7 @@ impl TimeZone {
         at_ms.saturating_add_signed(period.map_or(0, |it| it.1))
     }
 
-    /// The latest time that the local clock has shown. It stands still while an hour is repeated.
+    /// The latest time that the local clock has shown. It is constant while an hour is repeated.
     pub(super) fn latest_local_ms(&self, at_ms: u64) -> u64 {
         let from_ms = self.offsets.get(self.period(at_ms)).map_or(0, |it| it.0);
         self.local_ms(at_ms)
