@@ -58,7 +58,8 @@ impl Samba {
         // A share takes its defaults from the lines above it.
         let global_lines = lines.iter().take_while(|it| !it.starts_with('[')).count();
         let (global, sections) = lines.split_at(global_lines);
-        let mut config = String::from("[global]\n");
+        // Reserves are shares of a volume's size, so a large host disk would need much free space.
+        let mut config = String::from("[global]\nmax disk size = 20480\n");
         for (setting, name) in [
             ("private dir", "private"),
             ("lock directory", "lock"),

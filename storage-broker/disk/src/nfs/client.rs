@@ -361,10 +361,7 @@ impl NfsClient {
         };
         self.call(FSSTAT, credential, &arguments, |reply| {
             let room: nfs3::FSSTAT3resok = reply.fixed()?;
-            Ok(FreeSpace {
-                size_bytes: room.tbytes,
-                free_bytes: room.abytes,
-            })
+            Ok(FreeSpace::usable(room.tbytes, room.fbytes, room.abytes))
         })
         .await
     }

@@ -151,9 +151,34 @@ pub struct FreeSpace {
     pub free_bytes: u64,
 }
 
+impl FreeSpace {
+    /// Omits the unused space that is reserved for other users, as `df` does in its percentage. Counting it as used would
+    /// raise alerts, refuse copies and empty the trash too early.
+    pub(crate) fn usable(total_bytes: u64, unused_bytes: u64, available_bytes: u64) -> FreeSpace {
+        let reserved_bytes = unused_bytes.saturating_sub(available_bytes);
+        FreeSpace {
+            size_bytes: total_bytes.saturating_sub(reserved_bytes),
+            free_bytes: available_bytes,
+        }
+    }
+}
+
 /// The largest transfers that a server accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub read_bytes_max: u32,
     pub write_bytes_max: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_space_does_not_count_as_used() {
+        for (unused_bytes, size_bytes) in [(20, 250), (230, 40), (0, 250)] {
+            let space = FreeSpace::usable(250, unused_bytes, 20);
+            assert_eq!((space.size_bytes, space.free_bytes), (size_bytes, 20));
+        }
+    }
 }

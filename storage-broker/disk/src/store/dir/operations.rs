@@ -8,6 +8,7 @@ use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 
 use super::{DirVolume, Result, file_identity};
 use crate::nfs::FileHandle;
+use crate::nfs::client::FreeSpace;
 use crate::store::backend::{Fence, Files, Volume};
 use crate::store::image::Image;
 use crate::store::listing::existing;
@@ -22,13 +23,18 @@ impl Volume for DirVolume {
             let failed = volume.failed("query the free space");
             let room = nix::sys::statvfs::statvfs(&volume.directory)
                 .map_err(|error| failed(error.into()))?;
-            let unit = room.fragment_size();
+            let bytes = |blocks: u64| blocks.saturating_mul(room.fragment_size());
+            let space = FreeSpace::usable(
+                bytes(room.blocks()),
+                bytes(room.blocks_free()),
+                bytes(room.blocks_available()),
+            );
             let writable = nix::unistd::access(&volume.directory, nix::unistd::AccessFlags::W_OK);
             Ok(Probe {
                 identity,
                 owner_uid: nix::unistd::geteuid().as_raw(),
-                size_bytes: room.blocks().saturating_mul(unit),
-                free_bytes: room.blocks_available().saturating_mul(unit),
+                size_bytes: space.size_bytes,
+                free_bytes: space.free_bytes,
                 writable: writable.is_ok(),
             })
         })
