@@ -186,7 +186,15 @@ async fn restore(
         volume: volume.clone(),
         path: path.clone(),
     };
-    let done = connection.api.trash_restore(request).await?;
+    let reply = connection.api.trash_restore(request).await;
+    let mut reply = reply.map_err(CliError::from);
+    if let Err(CliError::Refused { message, .. }) = &mut reply
+        && name.is_some()
+        && message.ends_with("already exists; choose another name")
+    {
+        message.push_str(" with --new-name");
+    }
+    let done = reply?;
     let text = match name {
         Some(name) => format!("✔ {name} is restored; start it: clusterctl vm start {name}"),
         None => retained_text(connection, &volume, &path).await,

@@ -74,7 +74,7 @@ messages! {
     OtherIncarnation(node) "{node} has registered again since the request was made; see: clusterctl node show"
     NodeInUse(node, reason) "{node} {reason}"
     VolumeInUse(volume, vms)
-        "volume `{volume}` is in use by {vms}; move or delete them first: clusterctl vm move-storage, vm delete, image delete. If only its address has changed, run: clusterctl volume set {volume} --url URL"
+        "volume `{volume}` is in use by {vms}; move or delete them first: clusterctl vm move-storage, vm delete, image move, image delete. If only its address has changed, run: clusterctl volume set {volume} --url URL"
     WrongDrainState(node, is, hint) "{node} is {is}; {hint}"
     RuleForbids(rule, vm, node) "rule `{rule}` does not allow {vm} on {node}; change the rule, or choose another node"
     NoFence(vm)
