@@ -87,7 +87,9 @@ impl KnownFiles {
                 add(volume, &disk.path, file);
             }
         }
-        for (name, image) in &state.images {
+        let trashed = state.trash().filter_map(|(file, _)| file.deleted_image());
+        let images = state.images.iter().map(|it| (it, false));
+        for ((name, image), is_trashed) in trashed.map(|it| (it, true)).chain(images) {
             let contents = image
                 .content
                 .map_or(Contents::Partial, |checksum| Contents::Image {
@@ -95,6 +97,7 @@ impl KnownFiles {
                     kind: image.kind,
                     size_bytes: image.size_bytes,
                     checksum,
+                    deleted: is_trashed || image.is_retired(name),
                 });
             add(image.volume, &image.path, record(image.token, contents));
         }

@@ -1,5 +1,6 @@
 //! Images, linked disks and snapshots survive the loss of the cluster's state or of a file, and copies leave room for others.
 
+mod advice;
 mod recovery;
 mod space;
 mod upkeep;
@@ -132,14 +133,16 @@ impl Site {
         wait_until(&format!("the record of {file}"), is_stored).await
     }
 
+    /// The file of a VM's definition on `vol-a`.
+    async fn definition(&self, vm: &str) -> anyhow::Result<PathBuf> {
+        let spec = self.cluster.vm(vm).await?.spec.context("no spec")?;
+        let root = self.cluster.local.nfs_root();
+        Ok(root.join(format!(".baton-vms/{}.json", spec.uuid())))
+    }
+
     /// Waits until a VM's definition on `vol-a` has a value at that JSON pointer.
     async fn wait_defined(&self, vm: &str, pointer: &str) -> anyhow::Result<()> {
-        let spec = self.cluster.vm(vm).await?.spec.context("no spec")?;
-        let path = self
-            .cluster
-            .local
-            .nfs_root()
-            .join(format!(".baton-vms/{}.json", spec.uuid()));
+        let path = self.definition(vm).await?;
         let is_stored = async || {
             let stored: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
             Ok(stored

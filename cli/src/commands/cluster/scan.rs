@@ -121,6 +121,10 @@ struct Scan {
     images: BTreeSet<(Reverse<u32>, String, String)>,
     /// The VMs to recreate, by name.
     found: BTreeMap<String, VmDefinition>,
+    /// The names of those that have no stored definition.
+    guessed: BTreeSet<String>,
+    /// The files of the images that had been deleted.
+    trashed: BTreeSet<String>,
     /// The files that belong to existing VMs, each with the reason.
     skipped: Vec<(String, String)>,
 }
@@ -132,6 +136,7 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
     let mut files = volume::files(connection, &args.scan).await?;
     let mut other_owners = BTreeSet::new();
     let (mut images, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
+    let mut trashed = BTreeSet::new();
     let stored = proto::pages::all(async |page| {
         let name = args.scan.clone();
         let request = VolumeFilesRequest {
@@ -142,12 +147,12 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
         };
         let reply = connection.api.volume_files(request).await?.into_inner();
         other_owners.extend(reply.other_owners);
-        images.extend(
-            reply
-                .images
-                .into_iter()
-                .map(|it| (Reverse(it.token), it.path, it.vm)),
-        );
+        for image in reply.images {
+            if image.state() == FileState::Trashed {
+                trashed.insert(image.path.clone());
+            }
+            images.insert((Reverse(image.token), image.path, image.vm));
+        }
         incomplete.extend(reply.incomplete);
         unattached.extend(reply.unattached.into_iter().map(|it| (it.path, it.vm)));
         Ok::<_, CliError>((reply.definitions, reply.next_page))
@@ -210,13 +215,14 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
             skipped.push((file.path, why));
         }
     }
-    let guessed = groups.into_iter().map(|(name, vm)| VmDefinition {
+    let guesses = groups.into_iter().map(|(name, vm)| VmDefinition {
         name,
         spec: Some(args.spec(&vm)),
-        problem: String::new(),
+        ..VmDefinition::default()
     });
-    let mut found = BTreeMap::new();
-    for mut vm in stored.into_iter().chain(guessed) {
+    let (mut found, mut guessed) = (BTreeMap::new(), BTreeSet::new());
+    let stored_count = stored.len();
+    for mut vm in stored.into_iter().chain(guesses) {
         let mut name = vm.name.clone();
         for suffix in 2.. {
             if !found.contains_key(&name) {
@@ -229,13 +235,31 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
                 "another VM has this name; rename it with `clusterctl vm rename {name} NAME`, and scan again"
             );
         }
+        if found.len() >= stored_count {
+            guessed.insert(name.clone());
+        }
         found.insert(name, vm);
     }
     Ok(Scan {
         images,
         found,
+        guessed,
+        trashed,
         skipped,
     })
+}
+
+/// Explains how to insert the CDs that a VM is recreated without, if there are any.
+fn cd_advice(name: &str, vm: &VmDefinition) -> Option<String> {
+    let Some(Boot::Disk(pc)) = &vm.spec.as_ref()?.boot else {
+        return None;
+    };
+    let mut missing = vm.cdroms.clone();
+    missing.retain(|image| !pc.cdroms.contains(image));
+    let (missing, all) = (missing.join(" and "), vm.cdroms.join(" --cdrom "));
+    (!missing.is_empty()).then(|| format!(
+        "{name} lacks the CD {missing}; scan the image's volume or import the image, then run: clusterctl vm set {name} --cdrom {all}"
+    ))
 }
 
 /// Creates stopped VMs for the volume's unowned files.
@@ -259,6 +283,8 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let Scan {
         images,
         mut found,
+        guessed,
+        trashed,
         skipped,
     } = scan(&mut connection, &args).await?;
     for (path, why) in &skipped {
@@ -296,12 +322,35 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             output::text(format!("found no VM to recreate on {}", args.scan))?;
             return Ok(ExitCode::SUCCESS);
         }
-        output::table(
-            &["VM", "DISKS", "SIZE", "BOOT"],
-            found.iter().map(row).collect(),
-        )?;
+        if !found.is_empty() {
+            output::table(
+                &["VM", "DISKS", "SIZE", "BOOT"],
+                found.iter().map(row).collect(),
+            )?;
+        }
     }
-    if !output::confirm(c.yes, "Recreate these VMs? They will not be started.")? {
+    for path in trashed {
+        eprintln!(
+            "note: the image in {path} had been deleted, moved or replaced; if you do not need it, delete it afterwards: clusterctl image delete"
+        );
+    }
+    for (name, vm) in &found {
+        if vm.deleted {
+            eprintln!(
+                "note: {name} was in the trash; to omit it, select the other VMs with --only"
+            );
+        } else if guessed.contains(name) {
+            eprintln!(
+                "note: {name} has no stored definition, so its hardware is a guess and it has no NIC; use --cpu, --memory and --firmware, or correct it afterwards: clusterctl vm set {name}"
+            );
+        }
+    }
+    let question = match (images.is_empty(), found.is_empty()) {
+        (true, _) => "Recreate these VMs? They will not be started.",
+        (false, true) => "Register these images?",
+        (false, false) => "Register these images and recreate these VMs? No VM will be started.",
+    };
+    if !output::confirm(c.yes, question)? {
         return Ok(ExitCode::FAILURE);
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
@@ -331,6 +380,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             refused.push((name, vm.problem));
             continue;
         }
+        let advice = cd_advice(&name, &vm);
         let spec = vm.spec.unwrap_or_default();
         let mut kept = Vec::new();
         let adopted = async {
@@ -353,7 +403,12 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             connection.api.vm_create(request).await
         };
         match adopted.await.map_err(CliError::from) {
-            Ok(_) => made.push(name),
+            Ok(_) => {
+                if let Some(advice) = advice {
+                    eprintln!("note: {advice}");
+                }
+                made.push(name);
+            }
             Err(error) if kept.is_empty() => refused.push((name, error.to_string())),
             Err(error) => {
                 let kept = kept.join(", ");

@@ -36,6 +36,9 @@ pub enum Contents {
         kind: ImageKind,
         size_bytes: u64,
         checksum: Sha256,
+        /// Whether the file is in the trash, or remains only for unfilled disks.
+        #[serde(default)]
+        deleted: bool,
     },
 }
 

@@ -250,10 +250,12 @@ impl Stored {
         if state.level < IDENTITY {
             spec::omit_identity(&mut spec);
         }
+        let mut cdroms = Vec::new();
         match &mut spec.boot {
             // These are the test guest's own disks. From this level, the permission would outlast the request.
             Some(Boot::SelfCheck(guest)) => guest.overwrite_disks |= state.level < BLANK_TEST_DISKS,
             Some(Boot::Disk(boot)) => {
+                cdroms.clone_from(&boot.cdroms);
                 boot.cdroms
                     .retain(|name| state.images.keys().any(|image| image.as_str() == name));
             }
@@ -314,6 +316,8 @@ impl Stored {
             name: self.name.clone(),
             spec: Some(spec),
             problem: problems.into_iter().next().unwrap_or_default(),
+            deleted: self.superseded == Some(Superseded::Deleted),
+            cdroms,
         }
     }
 }

@@ -6,7 +6,7 @@ use cluster_model::replicated::state::{Contents, FileRecord, split_map_path};
 use cluster_model::storage::records::image_reports;
 use cluster_model::{ClusterState, Command, Leftover, Name, Sha256, Token, Volume};
 use futures::future::join_all;
-use proto::admin::{VolumeFile, VolumeFileLeaveRequest, VolumeFilesReply};
+use proto::admin::{FileState, VolumeFile, VolumeFileLeaveRequest, VolumeFilesReply};
 use proto::broker::ListedDisk;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -129,13 +129,21 @@ impl AdminService {
             match record.contents {
                 _ if !sizes.contains_key(&path) || !is_unused(state, volume, &path) => {}
                 Contents::Image {
-                    name, size_bytes, ..
+                    name,
+                    size_bytes,
+                    deleted,
+                    ..
                 } if !state.is_borrowed(volume.id) => reply.images.push(VolumeFile {
                     path,
                     size_bytes,
                     vm: name.to_string(),
                     token: record.since.0,
-                    ..Default::default()
+                    state: if deleted {
+                        FileState::Trashed
+                    } else {
+                        FileState::Unknown
+                    }
+                    .into(),
                 }),
                 Contents::Partial => reply.incomplete.push(path),
                 Contents::Image { .. } | Contents::Complete | Contents::Backed(_) => {}
@@ -213,6 +221,7 @@ impl AdminService {
                 kind,
                 size_bytes,
                 checksum,
+                ..
             } if lost_map.is_none() && token <= record.since => {
                 if !request.keep {
                     return self

@@ -34,6 +34,7 @@ fn records_follow_a_fill_from_a_deleted_image() {
         kind: ImageKind::Disk,
         size_bytes: 1 << 20,
         checksum: hash("base"),
+        deleted: true,
     };
     assert_eq!(stored[&path].contents, base);
     assert_eq!(
