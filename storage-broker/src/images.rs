@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::Token;
+use cluster_model::replicated::state::image_name_of;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use proto::broker as wire;
@@ -54,6 +55,18 @@ pub(crate) fn opener<'b>((store, dialer): (&'b Store, &'b Dialer), disk: &DiskRe
 
 pub(crate) async fn open(opener: &Opener<'_>, disk: &DiskRef) -> Result<Arc<dyn Disk>, Status> {
     opener.open(disk.path.as_str(), Some(disk.token)).await
+}
+
+/// Fails permanently if the volume answers that it lacks an image's file. A failure to open it would be retried.
+pub(crate) async fn check_exists(store: &Store, image: &DiskRef) -> Result<(), Status> {
+    let Ok(None) = store.stat(&image.volume, &image.path).await else {
+        return Ok(());
+    };
+    let path = image.path.as_str();
+    let name = image_name_of(path).map_or_else(|| "NAME".to_owned(), |it| it.to_string());
+    Err(Status::data_loss(format!(
+        "the file {path} of its image is missing; import the same contents again: clusterctl image import FILE --name {name}"
+    )))
 }
 
 /// Opens a disk as the source of a copy.

@@ -88,6 +88,10 @@ async fn open_backed(
     under: Option<Token>,
 ) -> Result<(Arc<dyn Disk>, BackingFiles), Status> {
     let image = images::disk_ref(backed.image.unwrap_or_default())?;
+    // A copy can be abandoned, while a revert or a fill must wait for the repair.
+    if under.is_none() {
+        images::check_exists(broker.0, &image).await?;
+    }
     let image_opener = images::opener(broker, &image);
     let (file, map, image) = tokio::try_join!(
         opener.open(&backed.path, under),

@@ -48,7 +48,11 @@ impl From<io::Error> for Fault {
 
 impl From<BrokerError> for Fault {
     fn from(error: BrokerError) -> Fault {
-        use tonic::Code::{Cancelled, Internal, Unknown};
+        use tonic::Code::{Cancelled, DataLoss, Internal, Unknown};
+        // A client that downloads a backup would retry E-STORAGE.
+        if matches!(&error, BrokerError::Refused { status, .. } if status.code() == DataLoss) {
+            return Fault::permanent("E-DAMAGED", error.to_string());
+        }
         // These are the transport's codes for a broker that died during the call.
         let died = matches!(&error, BrokerError::Refused { status, .. }
             if matches!(status.code(), Cancelled | Internal | Unknown));

@@ -48,6 +48,13 @@ fn view(state: &ClusterState, name: &Name, image: &Image) -> ImageView {
     }
 }
 
+fn needs_import(name: &Name, problem: &str) -> Status {
+    let message = format!(
+        "{name} {problem}; import the same contents again: clusterctl image import FILE --name {name}"
+    );
+    status(Code::DataLoss, "E-DAMAGED", message)
+}
+
 /// Drops the update if the queue is full, because the next one supersedes it.
 fn report_progress(progress: &Progress, bytes: u64) {
     let _ = progress.try_send(Ok(ImageProgress { bytes, image: None }));
@@ -320,6 +327,12 @@ impl AdminService {
             return Ok(Box::pin(answers.into_inner()));
         }
         self.look_for_image(principal, &name).await;
+        if self.state().images.get(&name).and_then(|it| it.fault) == Some(ImageFault::Missing) {
+            return Err(needs_import(
+                &name,
+                &format!("has lost its file {}", image.path),
+            ));
+        }
         let (broker, service) = (self.backend.broker()?, self.clone());
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
         host_util::spawn(async move {
@@ -353,13 +366,7 @@ impl AdminService {
                     bytes: image.size_bytes,
                     image: Some(view(&state, &name, &image)),
                 }),
-                Ok(_) => Err(status(
-                    Code::DataLoss,
-                    "E-DAMAGED",
-                    format!(
-                        "{name} no longer matches its checksum; import the same contents again: clusterctl image import FILE --name {name}"
-                    ),
-                )),
+                Ok(_) => Err(needs_import(&name, "no longer matches its checksum")),
                 Err(error) => Err(status(Code::Unavailable, "E-STORAGE", error.to_string())),
             };
             let _ = progress.send(verdict).await;
