@@ -36,6 +36,7 @@ impl AdminService {
             );
             return Err(status(tonic::Code::FailedPrecondition, "E-FAILED", message));
         }
+        self.check_backing_files(principal, vm).await?;
         Ok(reply)
     }
 

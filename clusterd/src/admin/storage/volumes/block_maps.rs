@@ -1,12 +1,72 @@
-//! Keeps a block map with its disk file when either is adopted or deleted.
+//! Keeps a block map with its disk file when either is adopted or deleted, and notices its loss.
 
 use cluster_model::replicated::level::TEMPLATES;
 use cluster_model::replicated::state::split_map_path;
-use cluster_model::{ClusterState, Volume, VolumeId};
+use cluster_model::{ClusterState, VmId, Volume, VolumeId};
 use proto::broker::ListedDisk;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use crate::admin::AdminService;
 use crate::admin::error::status;
+use crate::admin::principal::Principal;
+use crate::admin::storage::trash::LISTING_TIMEOUT;
+
+impl AdminService {
+    /// Fails if a linked disk has lost its block map or its image. A volume that does not answer causes a warning.
+    pub(in crate::admin) async fn check_backing_files(
+        &self,
+        principal: &Principal,
+        vm: VmId,
+    ) -> Result<(), Status> {
+        let state = self.state();
+        let Some(vm) = state
+            .vms
+            .get(&vm)
+            .filter(|vm| state.preparation_status(vm).is_none())
+        else {
+            return Ok(());
+        };
+        let mut needed = Vec::new();
+        for disk in vm.disks.iter().filter(|disk| disk.made) {
+            if let (Some(backing), Some(map)) = (&disk.backing, disk.map_file())
+                && backing.linked
+            {
+                let advice = "put that block map back, or restore the VM from a backup";
+                needed.push((map.volume, map.path, advice.to_owned()));
+                let name = &backing.image;
+                let advice = format!(
+                    "import the same contents again: clusterctl image import FILE --name {name}"
+                );
+                needed.extend(
+                    state
+                        .images
+                        .get(name)
+                        .map(|it| (it.volume, it.path.clone(), advice)),
+                );
+            }
+        }
+        for (volume, path, advice) in needed {
+            let Some(volume) = state.volumes.get(&volume) else {
+                continue;
+            };
+            let listing = timeout(LISTING_TIMEOUT, self.file_names(principal, &state, volume));
+            let Ok(Ok(names)) = listing.await else {
+                let warning = format!("cannot check that {path} exists on {}", volume.name);
+                principal.warning.get_or_init(|| warning);
+                break;
+            };
+            if !names.contains(&path) {
+                let message = format!(
+                    "a disk of {} needs {path}, which is missing from {}; {advice}",
+                    vm.name, volume.name
+                );
+                return Err(status(Code::FailedPrecondition, "E-FAILED", message));
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Returns the map of the unknown file `path`. An earlier level would take that file for complete, and is refused.
 pub(super) fn map_to_adopt(
