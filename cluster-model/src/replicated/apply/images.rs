@@ -62,7 +62,19 @@ impl ClusterState {
                 kind,
             } => self.begin_image(entry, (name, *kind), *volume, *size_bytes, *through),
             ImageChange::Whole { token, content } => {
-                self.complete_image(entry, name, *token, *content)
+                let image = self.importing_image(name, *token)?.clone();
+                if self.level >= FILE_RECORDS && image.is_retired(name) {
+                    self.complete_repair(
+                        entry,
+                        name,
+                        Image {
+                            content: Some(*content),
+                            ..image
+                        },
+                    )
+                } else {
+                    self.complete_image(entry, name, *token, *content)
+                }
             }
             ImageChange::Leave { token, keep } => {
                 self.importing_image(name, *token)?;
@@ -81,7 +93,7 @@ impl ClusterState {
         size_bytes: u64,
         through: NodeId,
     ) -> Applied {
-        self.check_new_image((name, kind), volume, size_bytes, Some(through))?;
+        self.check_upload((name, kind), volume, size_bytes, through)?;
         let token = self.take_token()?;
         let image = Image {
             kind,
@@ -94,7 +106,14 @@ impl ClusterState {
             content: None,
             fault: None,
         };
-        self.images.insert(name.clone(), image);
+        // A repair has a hidden record until its contents are known.
+        let key = if self.images.contains_key(name) {
+            self.hidden_name(&image)
+                .ok_or_else(|| name_taken("image", name))?
+        } else {
+            name.clone()
+        };
+        self.images.insert(key, image);
         Ok(Outcome::Token(token))
     }
 
@@ -316,7 +335,7 @@ impl ClusterState {
         let coming = coming.filter(|(_, image)| image.content.is_none());
         let stranded = coming.filter(move |(name, image)| {
             if image.through == me {
-                !brings(name)
+                !brings(&image.original_name(name))
             } else {
                 leads && is_gone(image.through)
             }

@@ -68,7 +68,6 @@ export default function Images() {
   const query = useQuery("ImageList", {}, { on: ["image."] });
   const all = query.data?.images ?? [];
   const faulty = all.filter(({ fault }) => fault !== "");
-  const taken = all.map(({ name }) => name);
   const intact = all.filter(({ fault }) => fault === "").map(({ name }) => name);
   const actions = (
     <>
@@ -79,7 +78,7 @@ export default function Images() {
         variant="primary"
         icon={Upload}
         operation="ImageUpload"
-        onClick={() => openDialog(<UploadDialog taken={taken} />)}
+        onClick={() => openDialog(<UploadDialog taken={intact} />)}
       >
         Upload image
       </Button>

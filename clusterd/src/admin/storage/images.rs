@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_model::replicated::command::VolumeChange;
 use cluster_model::replicated::state::ImageFault;
 use cluster_model::{
-    ClusterState, Command, Image, ImageChange, Liveness, Name, NodeId, Outcome, Volume,
+    ClusterState, Command, Image, ImageChange, Liveness, Name, NodeId, Outcome, Rejection, Volume,
 };
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{
@@ -20,10 +20,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::admin::BackendError;
-use crate::admin::error::{invalid, name, not_found, status};
+use crate::admin::error::{invalid, name, not_found, rejected, status};
 use crate::admin::pipeline::Input;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, parse_change, volume_named};
+use crate::log::CommandError;
 
 /// Buffers about 8 MiB for a slow volume.
 const PARTS_MAX: usize = 8;
@@ -155,8 +156,9 @@ impl AdminService {
         }
         let (progress, answers) = mpsc::channel(ANSWERS_MAX);
         let (service, principal) = (self.clone(), principal.clone());
+        let create_only = first.create_only || begins.as_disk;
         host_util::spawn(async move {
-            let put = service.import_image(&principal, begins, input, &progress);
+            let put = service.import_image(&principal, begins, create_only, input, &progress);
             let put = tokio::select! {
                 put = put => put,
                 // The client has disconnected.
@@ -172,6 +174,7 @@ impl AdminService {
         &self,
         principal: &Principal,
         begins: ImageBegins,
+        create_only: bool,
         input: Streaming<ImagePart>,
         progress: &Progress,
     ) -> Result<ImageProgress, Status> {
@@ -185,22 +188,35 @@ impl AdminService {
             let why = format!("image {name} is already being imported");
             status(Code::AlreadyExists, "E-EXISTS", why)
         })?;
-        let changes = |change| Command::Image {
+        let changes = |name: &Name, change| Command::Image {
             name: name.clone(),
             change,
         };
-        let begin = changes(ImageChange::Begin {
-            volume: volume.id,
-            size_bytes: begins.size_bytes,
-            through: me,
-            kind: begins.kind().into(),
-        });
+        let begin = changes(
+            &name,
+            ImageChange::Begin {
+                volume: volume.id,
+                size_bytes: begins.size_bytes,
+                through: me,
+                kind: begins.kind().into(),
+            },
+        );
         let is_again = self.answered(&change)?.is_some();
+        if create_only && !is_again && state.images.contains_key(&name) {
+            let taken = Rejection::NameTaken {
+                kind: "image".into(),
+                name: name.clone(),
+            };
+            return Err(rejected(&state, &taken));
+        }
+        self.look_for_image(principal, &name).await;
         let (_, outcome) = self.propose(&change, begin).await?;
         let state = self.cluster_state()?;
-        let image = state.images.get(&name);
-        let image = image.filter(|image| outcome == Outcome::Token(image.token));
-        let image = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
+        // The record of a repair has another name.
+        let image = state.images.iter().find(|(key, image)| {
+            outcome == Outcome::Token(image.token) && (**key == name || image.content.is_none())
+        });
+        let (key, image) = image.ok_or_else(|| not_found(&state, "image", name.as_str()))?;
         if image.content.is_some() {
             // This repeats a request that has already completed.
             return Ok(ImageProgress {
@@ -233,9 +249,13 @@ impl AdminService {
                 keep: filled.is_ok(),
             },
         };
-        let ended = member.log.propose_own(changes(end)).await;
+        let ended = member.log.propose_own(changes(key, end)).await;
         let content = filled?;
-        ended.map_err(|error| status(Code::Unavailable, "E-QUORUM", error.to_string()))?;
+        ended.map_err(|error| match error {
+            // The file is then deleted like that of an abandoned upload.
+            CommandError::Rejected(rejection) => rejected(&state, &rejection),
+            error => status(Code::Unavailable, "E-QUORUM", error.to_string()),
+        })?;
         let whole = Image {
             content: Some(content),
             ..image.clone()

@@ -202,7 +202,7 @@ impl Parsed {
     /// Never refuses the header, because clients of earlier releases may send it on any route.
     fn read_if_none_match(&mut self, endpoint: &Endpoint, tag: &[u8]) {
         let field = endpoint.create_only();
-        let never_replaces = matches!(endpoint.call, Call::ImagePut | Call::VmSnapshot);
+        let never_replaces = endpoint.call == Call::VmSnapshot;
         let is_supported = field.is_some() || never_replaces;
         let has_if_match = self.failed_precondition.is_some();
         if !is_supported || has_if_match || !matches!(tag.trim_ascii(), b"*" | b"\"*\"") {

@@ -195,7 +195,7 @@ pub fn routes() -> Vec<Route> {
         get("/v1/images/{image}", "ImageList").replies(Found("images")).named("ImageGet", "Returns an image."),
         put("/v1/images/{image:begins.name}", "ImagePut").replies(Upload)
             .omits("begins.size_bytes").omits("begins.as_disk").omits("begins.from")
-            .named("ImageUpload", "Creates an image from an ISO, raw or qcow2 file in the request body."),
+            .named("ImageUpload", "Creates or repairs an image from an ISO, raw or qcow2 file in the request body."),
         delete("/v1/images/{image:name}", "ImageDelete"),
         post("/v1/images/{image:name}/from-vm", "ImageCreate"),
         post("/v1/images/{image:name}/download", "ImageDownload"),

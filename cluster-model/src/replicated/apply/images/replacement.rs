@@ -2,7 +2,7 @@
 
 use super::{bad, unknown};
 use crate::feature_levels::FILE_RECORDS;
-use crate::ids::{Name, Token, VmId, VolumeId};
+use crate::ids::{Name, NodeId, Token, VmId, VolumeId};
 use crate::replicated::apply::{Applied, Entry};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
@@ -42,6 +42,40 @@ impl ClusterState {
         } else {
             self.check_new_image((name, kind), volume, size_bytes, None)
         }
+    }
+
+    /// Checks an import that a node receives without an operation.
+    pub(super) fn check_upload(
+        &self,
+        (name, kind): (&Name, ImageKind),
+        volume: VolumeId,
+        size_bytes: u64,
+        through: NodeId,
+    ) -> Result<(), Rejection> {
+        if self
+            .images
+            .get(name)
+            .is_some_and(|it| self.needs_repair(it))
+        {
+            self.check_destination(name, volume)?;
+            self.check_image_file(kind, volume, size_bytes, Some(through))
+        } else {
+            self.check_new_image((name, kind), volume, size_bytes, Some(through))
+        }
+    }
+
+    /// Gives the file of a complete upload, whose record is `hidden`, to the image that it repairs.
+    pub(super) fn complete_repair(
+        &mut self,
+        entry: &mut Entry<'_>,
+        hidden: &Name,
+        image: Image,
+    ) -> Applied {
+        let name = image.original_name(hidden);
+        self.check_import((&name, image.kind), image.volume, image.size_bytes)?;
+        let outcome = self.install_image(entry, &name, image)?;
+        self.images.remove(hidden);
+        Ok(outcome)
     }
 
     fn readers_of<'s>(&'s self, image: &'s Image) -> impl Iterator<Item = &'s Vm> {

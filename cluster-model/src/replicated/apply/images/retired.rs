@@ -1,7 +1,8 @@
 //! Keeps a deleted image for as long as unfilled disks read it.
 //!
 //! Such an image is *retired*: its record and its disks get a new name, which lists omit. The old name is then free, while
-//! everything that protects or opens an image's file still finds the record.
+//! everything that protects or opens an image's file still finds the record. An upload that repairs an image has such a
+//! name too, but no checksum.
 
 use super::{bad, unknown};
 use crate::feature_levels::BACKED_DISKS;
@@ -48,9 +49,7 @@ impl ClusterState {
             return bad(why);
         }
         self.check_no_vm_names_image(name)?;
-        let numbers = u64::from(image.token.0)..u64::MAX;
-        let mut names = numbers.filter_map(|number| Name::new(format!("{PREFIX}{number}")).ok());
-        let hidden = names.find(|it| !self.images.contains_key(it) && image.is_retired(it));
+        let hidden = self.hidden_name(&image);
         let Some(hidden) = hidden.filter(|_| !image.is_retired(name)) else {
             return Err(unknown("image", name));
         };
@@ -61,6 +60,13 @@ impl ClusterState {
         self.images.remove(name);
         self.images.insert(hidden, image);
         Ok(Outcome::Nothing)
+    }
+
+    /// Finds a free name under which lists omit the image.
+    pub(super) fn hidden_name(&self, image: &Image) -> Option<Name> {
+        let numbers = u64::from(image.token.0)..u64::MAX;
+        let mut names = numbers.filter_map(|number| Name::new(format!("{PREFIX}{number}")).ok());
+        names.find(|it| !self.images.contains_key(it) && image.is_retired(it))
     }
 
     fn rename_backings(&mut self, old: &Name, new: &Name) {
@@ -84,7 +90,8 @@ impl ClusterState {
 
     /// Whether an image is retired, and only files in the trash read it.
     pub(in crate::replicated::apply) fn serves_only_trash(&self, name: &Name) -> bool {
-        if self.level < FILE_RECORDS || !self.images[name].is_retired(name) {
+        let image = &self.images[name];
+        if self.level < FILE_RECORDS || !image.is_retired(name) || image.content.is_none() {
             return false;
         }
         let mut emptied = self.clone();
@@ -113,7 +120,10 @@ impl ClusterState {
     ///
     /// A disk stops reading its image before its block map is deleted, so checking after each deleted file is enough.
     pub(in crate::replicated::apply) fn release_retired_images(&mut self, entry: &Entry<'_>) {
-        let retired = self.images.iter().filter(|(name, it)| it.is_retired(name));
+        let retired = self
+            .images
+            .iter()
+            .filter(|(name, it)| it.is_retired(name) && it.content.is_some());
         let unread = retired.filter(|(name, _)| self.image_backs_disks(name, |_| true).is_none());
         let unread: Vec<Name> = unread.map(|(name, _)| name.clone()).collect();
         for name in unread {

@@ -289,3 +289,43 @@ fn original_of_a_moved_image_goes_to_the_trash() {
     let (file, _) = world.state.trash_on(old.volume).next().unwrap();
     assert_eq!(file.deleted_image(), Some((&name("base"), &old)));
 }
+
+#[test]
+fn only_an_identical_upload_repairs_an_image() {
+    let mut world = world_with_image();
+    let begin = image(ImageChange::Begin {
+        kind: ImageKind::Disk,
+        volume: world.volume(),
+        size_bytes: 1 << 20,
+        through: NODE,
+    });
+    world.refused(begin.clone());
+    report_listed(&mut world, false);
+    let (lost, mut uploads) = (base(&world), Vec::new());
+    for _ in 0..2 {
+        world.done(begin.clone());
+    }
+    for (hidden, token) in world.state.stranded_images(NODE, false, |_| false) {
+        uploads.push((hidden.clone(), token));
+    }
+    let is_active = |it: &crate::ids::Name| it.as_str() == "base";
+    assert_eq!(
+        world.state.stranded_images(NODE, false, is_active).count(),
+        0
+    );
+    let end = |upload: usize, change| Command::Image {
+        name: uploads[upload].0.clone(),
+        change,
+    };
+
+    let (token, content) = (uploads[0].1, hash("other"));
+    world.refused(end(0, ImageChange::Whole { token, content }));
+    world.done(end(0, ImageChange::Leave { token, keep: false }));
+    assert_eq!(delete_files(&mut world).len(), 1);
+    assert_eq!(base(&world), lost);
+
+    let (token, content) = (uploads[1].1, hash("base"));
+    world.done(end(1, ImageChange::Whole { token, content }));
+    assert_eq!((base(&world).token, world.state.images.len()), (token, 1));
+    assert!(!has_alert(&world));
+}
