@@ -1,6 +1,7 @@
 //! Images, linked disks and snapshots survive the loss of the cluster's state or of a file, and copies leave room for others.
 
 mod advice;
+mod lost_files;
 mod recovery;
 mod space;
 mod upkeep;

@@ -88,6 +88,11 @@ impl World {
             && self.one_in(2)
         {
             self.remove_stored(&loss.file)?;
+            if let (Auxiliary::BlockMap | Auxiliary::Image, Some(cause)) = (kind, loss.cause) {
+                let line = format!("vm prepare {vm}");
+                let is_refused = self.cluster.client.is_refused(&line, cause)?;
+                ensure!(is_refused, "`{line}` succeeded without {}", loss.file);
+            }
             self.is_readable(&vm, &loss)?;
         }
         // The cluster may have written the file again.
