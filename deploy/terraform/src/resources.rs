@@ -6,6 +6,7 @@ mod vm;
 
 use serde_json::Value;
 
+pub use self::vm::owned_files::OwnedFiles;
 use crate::client::Client;
 use crate::error::Result;
 use crate::schema::Block;

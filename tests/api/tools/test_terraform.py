@@ -300,6 +300,20 @@ def test_a_forced_replacement_keeps_an_attached_file(tofu: Tofu, admin: Rest, ha
     assert files(admin)[1] == before[1]
 
 
+def test_a_replacement_needs_an_applied_keep_for_its_own_disk(tofu: Tofu, admin: Rest) -> None:
+    tofu.apply(vm(PURGE + disk(0) + disk(1)))
+    own = files(admin)[1]
+    keeping = vm('on_destroy = "keep"\n' + disk(0) + disk(1, f'file = "{own}"'))
+    tofu.run("taint", "baton_vm.db")
+    assert "would be deleted" in tofu.refusal(keeping)
+    tofu.run("untaint", "baton_vm.db")
+    refused = tofu.run("plan", "-refresh=false", "-replace=baton_vm.db", check=False)
+    assert "would be deleted" in " ".join(refused.stderr.split())
+    tofu.apply(keeping)
+    tofu.run("apply", "-auto-approve", "-replace=baton_vm.db")
+    assert files(admin)[1] == own
+
+
 def test_only_a_purge_deletes_disks_without_a_trash(tofu: Tofu, admin: Rest) -> None:
     retention_s = admin.get("/v1/settings")["trash_retention_s"]
     tofu.apply(vm(disk(0)))

@@ -1,6 +1,6 @@
 //! Answers the calls of the plugin protocol, with the help of the resources.
 
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use prost::Message;
 use serde_json::{Value, json};
@@ -9,13 +9,14 @@ use super::messages::{self as wire, Diagnostic};
 use super::msgpack::{decode, encode};
 use crate::client::{self, Client};
 use crate::error::{Error, Result};
-use crate::resources::{self, Change, Plan, Resource};
+use crate::resources::{self, Change, OwnedFiles, Plan, Resource};
 use crate::schema::{self, Block, Mode};
 
 #[derive(Default)]
 pub struct Provider {
     /// Unset while the provider's configuration depends on resources that do not exist yet.
     client: OnceLock<Client>,
+    owned_files: Mutex<OwnedFiles>,
 }
 
 impl Provider {
@@ -32,9 +33,13 @@ impl Provider {
             "ValidateProviderConfig" => answer(request, |()| ()),
             "ConfigureProvider" => answer(request, |it| verdict(self.configure(&it))),
             "ValidateResourceConfig" => answer(request, |it| verdict(validate(&it))),
-            "UpgradeResourceState" => answer(request, |it| state_response(upgrade(&it))),
+            "UpgradeResourceState" => answer(request, |it| {
+                state_response(upgrade(&it, &mut self.owned_files()))
+            }),
             "ReadResource" => answer(request, |it| state_response(self.read(&it))),
-            "PlanResourceChange" => answer(request, |it| plan_response(plan(&it))),
+            "PlanResourceChange" => answer(request, |it| {
+                plan_response(plan(&it, &mut self.owned_files()))
+            }),
             "ApplyResourceChange" => answer(request, |it| self.apply_response(&it)),
             "ImportResourceState" => answer(request, |it| import_response(&it)),
             "StopProvider" => answer(request, |()| client::interrupt()),
@@ -58,10 +63,18 @@ impl Provider {
             .ok_or_else(|| Error::invalid("provider", problem))
     }
 
+    fn owned_files(&self) -> MutexGuard<'_, OwnedFiles> {
+        self.owned_files
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn read(&self, request: &wire::ValueRequest) -> Result<Value> {
         let prior = decode(request.value.as_ref())?;
         let state = resource(&request.type_name)?.read(self.client()?, &prior)?;
-        Ok(state.unwrap_or_default())
+        let state = state.unwrap_or_default();
+        self.owned_files().record(&prior["id"], &state);
+        Ok(state)
     }
 
     fn apply_response(&self, request: &wire::ChangeRequest) -> wire::ApplyResponse {
@@ -154,19 +167,23 @@ fn validate(request: &wire::ValueRequest) -> Result<()> {
     resource(&request.type_name)?.schema().validate(&config)
 }
 
-fn upgrade(request: &wire::UpgradeRequest) -> Result<Value> {
+fn upgrade(request: &wire::UpgradeRequest, files: &mut OwnedFiles) -> Result<Value> {
     let json = request.json.as_ref().map_or(&[][..], |it| &it.bytes);
     let stored =
         serde_json::from_slice(json).map_err(|error| Error::Protocol(error.to_string()))?;
-    Ok(resource(&request.type_name)?.schema().conform(&stored))
+    let state = resource(&request.type_name)?.schema().conform(&stored);
+    files.record(&state["id"], &state);
+    Ok(state)
 }
 
-fn plan(request: &wire::ChangeRequest) -> Result<Plan> {
+fn plan(request: &wire::ChangeRequest, files: &mut OwnedFiles) -> Result<Plan> {
     let (prior, config) = (
         decode(request.prior.as_ref())?,
         decode(request.config.as_ref())?,
     );
-    resources::plan(resource(&request.type_name)?, &prior, &config)
+    let plan = resources::plan(resource(&request.type_name)?, &prior, &config)?;
+    files.check_plan(&prior, &plan.state)?;
+    Ok(plan)
 }
 
 fn plan_response(plan: Result<Plan>) -> wire::PlanResponse {

@@ -2,6 +2,7 @@
 
 mod destroy;
 mod devices;
+pub mod owned_files;
 mod plan;
 mod power;
 mod schema;

@@ -13,7 +13,7 @@ use crate::resources::Change;
 use crate::schema::{elements, text};
 
 /// The `path` of a disk that is a whole block device.
-const DEVICE_PATH: &str = "device";
+pub const DEVICE_PATH: &str = "device";
 
 pub fn run(change: &mut Change<'_>) -> Result<()> {
     let (client, prior) = (change.client, change.prior);

@@ -187,6 +187,25 @@ fn a_tainted_vm_never_deletes_a_file_that_it_needs() {
 }
 
 #[test]
+fn a_new_vm_cannot_take_a_file_that_is_deleted_with_another() {
+    let with = |file: &str| json!({"disk": [{"volume": "a", "file": file}]});
+    let accepts = |stored: &Value, update: &Value, file: &str| {
+        let mut files = resources::OwnedFiles::default();
+        files.record(&prior()["id"], &prior());
+        files.record(&prior()["id"], stored);
+        files.check_plan(&prior(), update).unwrap();
+        files.check_plan(&Value::Null, &with(file)).is_ok()
+    };
+    let (vm, mut keeping) = (prior(), prior());
+    keeping["on_destroy"] = "keep".into();
+    assert!(!accepts(&vm, &keeping, "logs"));
+    assert!(accepts(&vm, &keeping, "data"));
+    assert!(accepts(&keeping, &keeping, "logs"));
+    assert!(accepts(&Value::Null, &vm, "logs"));
+    assert!(accepts(&vm, &with("boot"), "logs"));
+}
+
+#[test]
 fn a_nic_keeps_its_address_when_others_come_and_go() {
     let macs = |nics: Value| plan(|config| config["nic"] = nics).unwrap().state["nic"].clone();
     assert_eq!(column(&macs(json!([{"network": "dmz"}])), "mac"), ["m2"]);
