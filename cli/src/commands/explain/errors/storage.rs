@@ -14,7 +14,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "For a backup, find an intact one with `clusterctl backup verify`, and start a new chain with \
              `clusterctl vm backup --full`.",
             "Remove a damaged backup with `clusterctl backup delete`.",
-            "For an image, delete it and import it again.",
+            "For an image, import the same contents again under its name.",
         ],
         manual: Some("how-to/backup.md#verify-and-prune"),
     },
