@@ -252,7 +252,7 @@ impl ClusterState {
             | Command::VolumeMeasured { volume, .. }
             | Command::Volume {
                 volume,
-                change: VolumeChange::ImageChecked { .. },
+                change: VolumeChange::ImageChecked { .. } | VolumeChange::SnapshotsFound { .. },
             }
             | Command::Trash(TrashCommand::Reclaim { volume, .. }) => self
                 .volumes
@@ -539,7 +539,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::RelocateVolume { .. } | Command::SetAccount { .. } => Some(Call::VolumeSet),
         Command::Volume { change, .. } => match change {
             VolumeChange::SetNodes { .. } => Some(Call::VolumeSet),
-            VolumeChange::ImageChecked { .. } => None,
+            VolumeChange::ImageChecked { .. } | VolumeChange::SnapshotsFound { .. } => None,
             VolumeChange::AdoptImage { .. }
             | VolumeChange::ForgetMap { .. }
             | VolumeChange::RecoverVm { .. } => Some(Call::VolumeFileLeave),

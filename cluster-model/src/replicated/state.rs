@@ -97,7 +97,10 @@ pub use self::segment_set::SegmentSet;
 pub use self::snapshots::{
     MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
-pub use self::stale_records::{Comparison, DefinedDisk, DiskChanges, StaleRecord, VolumeListing};
+pub(crate) use self::stale_records::SnapshotSearch;
+pub use self::stale_records::{
+    Comparison, DefinedDisk, DiskChanges, FoundSnapshots, StaleRecord, VolumeListing,
+};
 pub use self::trash::{TrashOrigin, Trashed};
 pub use self::vm_spec::DEFAULT_PRIORITY;
 pub use self::vm_spec::{

@@ -10,8 +10,11 @@ use crate::replicated::command::VolumeChange;
 use crate::replicated::rules::file_names::is_snapshot_file_of;
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
-    ClusterState, Disk, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
+    ClusterState, Disk, FoundSnapshots, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
 };
+
+/// The snapshots of one report, as JSON. A learner may propose 32 KiB, including the envelope.
+const REPORT_BYTES_MAX: usize = 30 * 1024;
 
 impl SnapshotHistory {
     /// Describes a VM's snapshots; `None` if it has none of a user.
@@ -67,7 +70,11 @@ impl SnapshotHistory {
         vm: &NewVm,
         files: &BTreeMap<VolumeId, ListedFiles>,
     ) -> Option<VolumeChange> {
-        let snapshots = self.intact(state, vm, files).unwrap_or_default();
+        let disk_at = |number: usize| {
+            let disk = vm.disks.get(number)?;
+            Some((state.volume_named(&disk.volume)?.id, disk.path.as_str()))
+        };
+        let snapshots = self.intact(state, disk_at, files, None).unwrap_or_default();
         // A definition can lag, so a later owner may have completed the revert and written more.
         let tokens = vm.disks.iter().filter_map(|disk| {
             Some(
@@ -90,30 +97,71 @@ impl SnapshotHistory {
         })
     }
 
-    fn intact(
+    /// Returns the reports about a recovered VM that must precede the comparison of `volume`, which stores this history.
+    pub fn reports(
         &self,
         state: &ClusterState,
-        vm: &NewVm,
+        vm: &Vm,
+        volume: VolumeId,
         files: &BTreeMap<VolumeId, ListedFiles>,
+    ) -> Vec<VolumeChange> {
+        let is_awaited = vm
+            .stale
+            .as_ref()
+            .is_some_and(|it| it.search.is_some() && it.unchecked.contains(&volume));
+        if !is_awaited {
+            return Vec::new();
+        }
+        let disk_at = |number: usize| vm.disks.get(number).map(|it| (it.volume, it.path.as_str()));
+        let mut snapshots = self
+            .intact(state, disk_at, files, Some(volume))
+            .unwrap_or_default();
+        while crate::json::encode(&snapshots).is_ok_and(|it| it.len() > REPORT_BYTES_MAX) {
+            snapshots.remove(0);
+        }
+        let disks = vm
+            .disks
+            .iter()
+            .filter_map(|it| files.get(&it.volume)?.get(&it.path));
+        // The log can be too short to number the snapshots, and is padded with repetitions.
+        let count = 1 + snapshots.len().saturating_sub(state.applied.0 as usize);
+        let found = FoundSnapshots {
+            snapshots,
+            reverts_to: self.reverts_to,
+            revert_begun: self.revert_begun,
+            is_unclaimed: disks.map(|(_, token)| *token).max() <= self.token,
+        };
+        let (vm, as_of) = (vm.id, state.applied);
+        vec![VolumeChange::SnapshotsFound { vm, as_of, found }; count]
+    }
+
+    /// Returns the valid snapshots. With `only`, the files on other volumes are left to those volumes' reports.
+    fn intact<'d>(
+        &self,
+        state: &ClusterState,
+        disk_at: impl Fn(usize) -> Option<(VolumeId, &'d str)>,
+        files: &BTreeMap<VolumeId, ListedFiles>,
+        only: Option<VolumeId>,
     ) -> Option<Vec<Snapshot>> {
+        let is_checked = |volume: VolumeId| only.is_none_or(|it| it == volume);
         let mut volumes = BTreeMap::new();
         for (number, (former, path)) in self.disks.iter().enumerate() {
-            let disk = vm.disks.get(number)?;
-            let volume = state.volume_named(&disk.volume)?.id;
+            if self.snapshots.iter().all(|it| it.file_of(number).is_none()) {
+                continue;
+            }
+            let (volume, _) = disk_at(number).filter(|(_, now)| *now == path.as_str())?;
             volumes.insert(*former, volume);
-            let has_snapshot = self.snapshots.iter().any(|it| it.file_of(number).is_some());
-            if has_snapshot
-                && (disk.path != *path || !self.is_current(number, path, files.get(&volume)?))
-            {
+            if is_checked(volume) && !self.is_current(number, path, files.get(&volume)?) {
                 return None;
             }
         }
         let found = |file: &Disk| {
             let volume = *volumes.get(&file.volume)?;
-            let is_as_recorded = match files.get(&volume)?.get(&file.path) {
-                Some((size_bytes, _)) => file.made && *size_bytes >= file.size_bytes,
-                None => !file.made,
-            };
+            let is_as_recorded = !is_checked(volume)
+                || match files.get(&volume)?.get(&file.path) {
+                    Some((size_bytes, _)) => file.made && *size_bytes >= file.size_bytes,
+                    None => !file.made,
+                };
             (is_as_recorded && state.is_adoptable(volume, &file.path)).then(|| Disk {
                 volume,
                 ..file.clone()

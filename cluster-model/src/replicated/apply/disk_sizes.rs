@@ -188,6 +188,9 @@ impl ClusterState {
                 None,
             );
         }
+        for vm in compared.into_iter().flatten() {
+            self.conclude_comparison(entry, vm)?;
+        }
         Ok(Outcome::Nothing)
     }
 }

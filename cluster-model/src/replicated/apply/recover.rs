@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry, clip};
-use crate::feature_levels::{ASKS_FOR_DISKS, BACKED_DISKS, LOSSLESS_RECOVERY};
+use crate::feature_levels::{ASKS_FOR_DISKS, BACKED_DISKS, FILE_RECORDS, LOSSLESS_RECOVERY};
 use crate::ids::{NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
@@ -34,6 +34,7 @@ impl ClusterState {
         let left_out = left_out.min((Token::LIMIT - last) / 2);
         self.tokens_left(left_out as usize + self.vms.len())?;
         self.token_last = Token(last + left_out);
+        let searches = self.snapshot_searches();
         self.distrust_ownership(entry);
         if self.level >= ASKS_FOR_DISKS {
             for vm in self.vms.values_mut() {
@@ -93,8 +94,16 @@ impl ClusterState {
         let void = vms.into_iter().map(|vm| self.distrust_record(entry, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),
+            count if self.level >= FILE_RECORDS => {
+                text!(SnapshotsSetAside, snapshots = counted(count, "snapshot"))
+            }
             count => text!(SnapshotsDiscarded, snapshots = counted(count, "snapshot")),
         };
+        for (vm, search) in searches {
+            if let Some(stale) = self.vms.get_mut(&vm).and_then(|vm| vm.stale.as_mut()) {
+                stale.search = Some(search);
+            }
+        }
         if self.level >= LOSSLESS_RECOVERY {
             self.keep_every_file(entry);
             self.distrust_disk_sizes();

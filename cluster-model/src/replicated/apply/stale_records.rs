@@ -5,12 +5,13 @@
 //!                                                                 └► other disks: held ─► --accept-disks ─► current
 //! ```
 //!
-//! Snapshots and change trackers are discarded at once, because no listing shows whether they were kept up to date.
+//! Snapshots and change trackers are discarded at once. After a recovery, the intact [`snapshots`] return.
 //! The comparison adopts the files that were created or have grown. Until the record is current, the VM is neither
 //! started nor copied, none of its files is deleted, and its definition on the storage is not replaced.
 
 mod comparison;
 mod older_levels;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -40,13 +41,15 @@ impl Vm {
         self.stale.take_if(|stale| {
             let is_used = |volume: &VolumeId| disks.iter().any(|disk| disk.volume == *volume);
             stale.unchecked.retain(is_used);
-            stale.unchecked.is_empty() && stale.changes.is_empty()
+            stale.unchecked.is_empty() && stale.changes.is_empty() && !stale.lacks_revert
         });
     }
 
     /// Records an administrator's confirmation that the list of disks is right. It replaces no comparison.
     pub(super) fn accept_disk_list(&mut self) {
         if let Some(stale) = &mut self.stale {
+            // A lost revert is shown last, and can be accepted only then.
+            stale.lacks_revert &= !(stale.unchecked.is_empty() && stale.changes.is_empty());
             stale.changes = Default::default();
         }
         self.review_staleness();
@@ -86,6 +89,8 @@ impl ClusterState {
             unchecked,
             changes: Default::default(),
             may_be_claimed: vm.disks.iter().any(|disk| !has_files(&disk.volume)),
+            search: None,
+            lacks_revert: vm.stale.as_ref().is_some_and(|it| it.lacks_revert),
         }));
         vm.distrust_preparation();
         vm.review_staleness();
@@ -118,7 +123,8 @@ impl ClusterState {
         }
     }
 
-    /// Applies a volume's comparison to the records that waited for it, and returns their VMs.
+    /// Applies a volume's comparison to the records that waited for it, and returns their VMs for
+    /// [`ClusterState::conclude_comparison`].
     pub(super) fn compare_records(
         &mut self,
         entry: &mut Entry<'_>,
@@ -162,7 +168,6 @@ impl ClusterState {
             if vm.preparation.may_have_moved {
                 vm.distrust_preparation();
             }
-            vm.review_staleness();
             compared.insert(vm.id);
         }
         for (vm, detail) in held {

@@ -57,6 +57,10 @@ impl ClusterState {
                 Ok(Outcome::Nothing)
             }
             VolumeChange::ForgetMap { disk } => self.forget_map(entry, volume, disk),
+            VolumeChange::SnapshotsFound { vm, as_of, found } => {
+                self.record_found_snapshots(*vm, volume, *as_of, found);
+                Ok(Outcome::Nothing)
+            }
             VolumeChange::RecoverVm {
                 vm,
                 snapshots,
@@ -66,27 +70,40 @@ impl ClusterState {
             } => {
                 self.check_found_snapshots(entry.index, snapshots)?;
                 let created = self.create_vm(entry, &vm.name, (&vm.spec, &vm.disks), vm.desired)?;
-                for file in snapshots.iter().flat_map(|it| &it.files) {
-                    self.leftovers
-                        .remove(&Leftover::key(file.volume, &file.path));
-                }
-                let vm = self.vm_mut(VmId(entry.index.0))?;
-                for found in snapshots {
-                    let id = vm.adopt_snapshot(found.clone());
-                    if *reverts_to == Some(found.id) {
-                        (vm.reverts_to, vm.revert_begun) = (Some(id), *revert_begun);
-                    }
-                    if *resumes_from == Some(found.id) {
-                        vm.resumes_from = Some(id);
-                    }
-                }
+                let revert = (*reverts_to, *revert_begun);
+                self.adopt_snapshots(VmId(entry.index.0), snapshots, revert, *resumes_from)?;
                 Ok(created)
             }
         }
     }
 
+    /// Gives a VM without snapshots those that were found beside its disks.
+    pub(super) fn adopt_snapshots(
+        &mut self,
+        vm: VmId,
+        snapshots: &[Snapshot],
+        (reverts_to, revert_begun): (Option<SnapshotId>, bool),
+        resumes_from: Option<SnapshotId>,
+    ) -> Result<(), Rejection> {
+        for file in snapshots.iter().flat_map(|it| &it.files) {
+            self.leftovers
+                .remove(&Leftover::key(file.volume, &file.path));
+        }
+        let vm = self.vm_mut(vm)?;
+        for found in snapshots {
+            let id = vm.adopt_snapshot(found.clone());
+            if reverts_to == Some(found.id) {
+                (vm.reverts_to, vm.revert_begun) = (Some(id), revert_begun);
+            }
+            if resumes_from == Some(found.id) {
+                vm.resumes_from = Some(id);
+            }
+        }
+        Ok(())
+    }
+
     /// The snapshots are numbered from 1, and later ones by their entries, so the log must be longer than their list.
-    fn check_found_snapshots(
+    pub(super) fn check_found_snapshots(
         &self,
         index: LogIndex,
         snapshots: &[Snapshot],

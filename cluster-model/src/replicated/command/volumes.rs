@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Name, NodeId, SnapshotId, Token};
+use crate::ids::{LogIndex, Name, NodeId, SnapshotId, Token, VmId};
 use crate::replicated::state::operations::NewVm;
-use crate::replicated::state::{ImageFault, ImageKind, Snapshot};
+use crate::replicated::state::{FoundSnapshots, ImageFault, ImageKind, Snapshot};
 use crate::replicated::trust::Sha256;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +30,13 @@ pub enum VolumeChange {
     },
     /// Declares a disk file complete, although its block map is lost.
     ForgetMap { disk: String },
+    /// Reports a recovered VM's snapshots, before the volume's comparison.
+    SnapshotsFound {
+        vm: VmId,
+        /// The last entry that the node had applied before it read the volume.
+        as_of: LogIndex,
+        found: FoundSnapshots,
+    },
     /// Creates a VM from kept files, with the snapshots that were found beside them.
     RecoverVm {
         vm: Box<NewVm>,

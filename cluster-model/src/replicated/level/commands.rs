@@ -8,8 +8,8 @@ use crate::replicated::command::{
     VolumeChange,
 };
 use crate::replicated::state::{
-    Account, Comparison, DiskChanges, ImageFault, LunFileId, Mail, MailSecurity, SignInMethod,
-    VolumeKind,
+    Account, Comparison, DiskChanges, FoundSnapshots, ImageFault, LunFileId, Mail, MailSecurity,
+    SignInMethod, VolumeKind,
 };
 
 levels! {
@@ -112,8 +112,10 @@ levels! {
         AdoptImage { name, kind, path, size_bytes, token, checksum } = FILE_RECORDS,
         ImageChecked { token, fault } = FILE_RECORDS,
         ForgetMap { disk } = FILE_RECORDS,
+        SnapshotsFound { vm, as_of, found } = FILE_RECORDS,
         RecoverVm { vm, snapshots, reverts_to, revert_begun, resumes_from } = FILE_RECORDS,
     }
+    struct FoundSnapshots = FILE_RECORDS { snapshots, reverts_to, revert_begun, is_unclaimed }
     enum ImageFault { Missing = FILE_RECORDS, Damaged = FILE_RECORDS }
     struct DiskChanges = COMPARED_RECORDS { added, removed }
     enum PreparationStep {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Disk, Vm, VmUuid};
-use crate::ids::{LogIndex, Token, VmId, VolumeId};
+use super::{Disk, Snapshot, Vm, VmUuid};
+use crate::ids::{LogIndex, SnapshotId, Token, VmId, VolumeId};
 use crate::text::text;
 
 /// The state of a record that is not yet known to describe the VM's files.
@@ -22,6 +22,37 @@ pub struct StaleRecord {
     /// Whether a disk may have been claimed under a token that the recovered log does not know.
     #[serde(default)]
     pub(crate) may_be_claimed: bool,
+    /// Set from a recovery until the last comparison.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) search: Option<SnapshotSearch>,
+    /// Whether a stored definition has a pending revert that the record lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_revert: bool,
+}
+
+impl StaleRecord {
+    /// Whether the comparisons have ended without recovering a pending revert.
+    pub(crate) fn has_lost_revert(&self) -> bool {
+        self.lacks_revert && self.unchecked.is_empty()
+    }
+}
+
+/// The evidence about the snapshots of a recovered VM.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SnapshotSearch {
+    /// The files that the recovered log was deleting. A definition that lags still lists them.
+    pub(crate) deleted: BTreeSet<String>,
+    pub(crate) found: BTreeMap<VolumeId, FoundSnapshots>,
+}
+
+/// The snapshots in a VM's definition on one volume, as far as the files on that volume confirm them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundSnapshots {
+    pub(crate) snapshots: Vec<Snapshot>,
+    pub(crate) reverts_to: Option<SnapshotId>,
+    pub(crate) revert_begun: bool,
+    /// Whether no owner can have completed the revert since.
+    pub(crate) is_unclaimed: bool,
 }
 
 /// The differences between a record's disks and the definition on the storage. Each disk is named `VOLUME:FILE`.
@@ -85,12 +116,17 @@ impl Vm {
     /// Whether [`Vm::hold`] has a reason.
     pub fn is_held(&self) -> bool {
         let stale = self.stale.as_ref();
-        self.held.is_some() || stale.is_some_and(|stale| !stale.changes.is_empty())
+        self.held.is_some()
+            || stale.is_some_and(|stale| !stale.changes.is_empty() || stale.has_lost_revert())
     }
 
     /// Describes how the disks in the definition on the storage differ from the record's, and what to do about it.
     pub fn disk_mismatch(&self) -> Option<String> {
-        let (changes, vm) = (&self.stale.as_ref()?.changes, &self.name);
+        let stale = self.stale.as_ref()?;
+        let (changes, vm) = (&stale.changes, &self.name);
+        if changes.is_empty() {
+            return stale.has_lost_revert().then(|| text!(RevertLost, vm));
+        }
         let list = |disks: &BTreeSet<String>| Vec::from_iter(disks.iter().cloned()).join(", ");
         let is_removed = |disk: &Disk| {
             let mut removed = changes.removed.iter().filter_map(|it| it.split_once(':'));
@@ -113,7 +149,7 @@ impl Vm {
         if !changes.removed.is_empty() {
             found += &text!(DisksRemovedLater, vm, disks = list(&changes.removed));
         }
-        (!changes.is_empty()).then(|| text!(StoredDisksDiffer, vm, found))
+        Some(text!(StoredDisksDiffer, vm, found))
     }
 
     /// The volumes that the record has yet to be compared with.

@@ -1,3 +1,5 @@
+mod restore;
+
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{ListedFiles, SnapshotHistory};
 use crate::testing::{World, disk, name, spec};

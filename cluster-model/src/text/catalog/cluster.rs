@@ -106,6 +106,7 @@ messages! {
 
     // apply/recover.rs
     ClusterWasRecovered "the cluster was recovered"
+    SnapshotsSetAside(snapshots) "; set aside {snapshots}, and will recover those that the volumes confirm"
     SnapshotsDiscarded(snapshots) "; discarded {snapshots} that may be inconsistent"
     Recovered(summary, vms, token, void)
         "{summary}; resetting the ownership of {vms}, with fencing tokens above t{token}{void}"

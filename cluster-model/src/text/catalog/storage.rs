@@ -243,6 +243,9 @@ messages! {
         "the cluster's record lists outdated files, because the disks have since moved to {disks}. Add any missing volume, and recreate the VM from the current files: clusterctl vm delete {vm} --keep-disks && clusterctl cluster recover --scan {volume}"
     DisksAbandonedLater(vm)
         "the cluster's record is outdated, because the VM has since been deleted or has moved to another cluster. To remove the record, run: clusterctl vm delete {vm} --keep-disks. To use the files that it left behind, run: clusterctl vm set {vm} --accept-disks"
+    RevertLost(vm)
+        "a snapshot revert was pending before the cluster was recovered and cannot be resumed, so the disks may be partly reverted. To use them, revert again or restore a backup, first run: clusterctl vm stop {vm} && clusterctl vm set {vm} --accept-disks"
+    SnapshotsRecovered(vm, snapshots) "recovered {snapshots} of {vm} from its volumes"
     HeldUnfencedAndOutdated(vm, mismatch)
         "{vm} is on a volume of fence class none, so first make sure that it runs on no old host. Also, {mismatch}"
     DiskMayExist(path, volume)

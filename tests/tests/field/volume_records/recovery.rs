@@ -49,6 +49,47 @@ async fn scan_returns_an_image_and_its_clone_with_a_pending_revert() -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_returns_snapshots_and_resumes_or_refuses_a_revert() -> anyhow::Result<()> {
+    let Some(mut site) = Site::start().await? else {
+        return Ok(());
+    };
+    site.import("base", 1, "vol-a").await?;
+    for vm in ["web", "db"] {
+        site.link(vm, "base").await?;
+        site.does(&format!("vm snapshot create {vm} first")).await?;
+        site.write(vm, 2).await?;
+    }
+    let backup = back_up(&site).await?;
+    site.does("vm snapshot create web second").await?;
+    site.write("web", 3).await?;
+    for (vm, snapshot) in [("web", "second"), ("db", "first")] {
+        site.does(&format!("vm snapshot revert {vm} {snapshot}"))
+            .await?;
+        site.wait_defined(vm, "/snapshots/reverts_to").await?;
+    }
+    for file in fs::read_dir(site.cluster.local.nfs_root())?.flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        if name.starts_with("db.") && name.ends_with(".snap") {
+            fs::remove_file(file.path())?;
+        }
+    }
+
+    restore(&mut site.cluster, &backup).await?;
+    let is_compared =
+        async || anyhow::Ok((site.cluster.vm("web").await?.snapshots.len() == 2).then_some(()));
+    super::wait_until("the snapshots", is_compared).await?;
+    site.refuses("vm start db", "partly reverted").await?;
+    site.does("vm stop db").await?;
+    for vm in ["web", "db"] {
+        // The file of web has a chosen name, and a token from the lost log.
+        site.does(&format!("vm set {vm} --accept-disks")).await?;
+        site.check(vm, 1, 2).await?;
+    }
+    site.does("vm snapshot revert web first").await?;
+    site.check("web", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disks_that_are_newer_than_the_backup_keep_their_images() -> anyhow::Result<()> {
     let Some(mut site) = Site::start().await? else {
         return Ok(());

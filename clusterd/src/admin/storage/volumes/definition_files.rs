@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use cluster_model::replicated::command::VolumeChange;
 use cluster_model::replicated::level::FILE_RECORDS;
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, IDENTITY};
 use cluster_model::replicated::state::{
@@ -384,12 +385,13 @@ pub(super) fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted:
     }
 }
 
-/// Reads a volume's disk files and definitions, for the comparison with stale records.
+/// Reads a volume's disk files and definitions, for the comparison with stale records. Also returns the reports of
+/// snapshots that must precede it.
 pub async fn listing(
     broker: &Broker,
     state: &ClusterState,
     volume: &Volume,
-) -> io::Result<VolumeListing> {
+) -> io::Result<(VolumeListing, Vec<VolumeChange>)> {
     let files = listed_files(broker, state, volume).await?;
     let stored: Definitions =
         definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
@@ -397,10 +399,24 @@ pub async fn listing(
         let uuid = name.strip_suffix(".json")?.parse().ok()?;
         Some((uuid, definition.disks()))
     });
-    Ok(VolumeListing {
+    let listed = BTreeMap::from([(volume.id, files.clone())]);
+    let reports = state.vms.values().filter_map(|vm| {
+        let definition = stored.get(&definitions::file_name(vm.uuid()))?;
+        let is_foreign = definition
+            .owner
+            .as_ref()
+            .is_some_and(|it| state.is_foreign(it));
+        let history = definition
+            .clone()
+            .into_snapshots()
+            .filter(|_| !is_foreign)?;
+        Some(history.reports(state, vm, volume.id, &listed))
+    });
+    let listing = VolumeListing {
         files,
         definitions: definitions.collect(),
-    })
+    };
+    Ok((listing, reports.flatten().collect()))
 }
 
 /// Brings a volume's definitions up to date. `stored` follows each step that succeeds.
