@@ -340,11 +340,22 @@ impl World {
             self.take_snapshot(&vm)?;
         }
         self.overwrite(&vm)?;
+        let newest = self.vm(&vm).snapshots.len().checked_sub(1);
+        if let Some(index) = newest
+            && self.features.file_records
+            && !was_running
+        {
+            self.request_revert(&vm, index)?;
+        }
         if was_running {
             self.vm(&vm).started();
         }
+        self.wait_for_stored_snapshots()?;
         self.return_to(&file)?;
         self.compare(&vm)?;
+        for index in 0..self.vm(&vm).snapshots.len() {
+            self.revert_and_compare(&vm, index)?;
+        }
         self.delete_unused_files()
     }
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use cluster_model::replicated::state::split_map_path;
 use serde_json::{Value, json};
 
-use super::client::{CommandError, text};
+use super::client::{CommandError, items, text};
 use super::guest;
 use super::model::{Mismatch, Pending, compare_bytes};
 use super::stored_file::{StoredFile, record_of};
@@ -21,6 +21,7 @@ impl World {
         self.vm_names()
             .iter()
             .try_for_each(|name| self.apply_pending(name))?;
+        self.wait_for_stored_snapshots()?;
         if !self.setup.is_extended {
             // A restore would keep the files that await deletion, and their images.
             self.check_leaks()?;
@@ -30,6 +31,16 @@ impl World {
             .client
             .run(&format!("cluster backup create --to {file}"))?;
         Ok(file)
+    }
+
+    /// Waits until the volumes describe the snapshots that [`World::return_to`] expects back.
+    pub fn wait_for_stored_snapshots(&mut self) -> anyhow::Result<()> {
+        for name in self.vm_names() {
+            if self.features.file_records && !self.vm(&name).snapshots.is_empty() {
+                self.wait_for_definitions(&name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Loses all nodes, and restores a state in which the same VMs ran.
@@ -46,9 +57,23 @@ impl World {
         self.cluster.wait_until_healthy()?;
         self.wait_for_comparisons()?;
         for name in self.vm_names() {
+            if !self.features.file_records {
+                self.vm(&name).snapshots.clear();
+            }
+            let expected = self.vm(&name).snapshots.len();
+            if expected > 0 && self.vm_exists(&name)? {
+                let client = &self.cluster.client;
+                client.eventually(|| {
+                    let view = client.query(&format!("vm show {name}"))?;
+                    let found = items(&view, "snapshots").len();
+                    ensure!(
+                        found == expected,
+                        "{name} has {found} of its {expected} snapshots"
+                    );
+                    Ok(())
+                })?;
+            }
             let vm = self.vm(&name);
-            // As documented, a restored record loses its snapshots.
-            vm.snapshots.clear();
             if vm.running {
                 self.wait_for_guest(&name)?;
             } else {

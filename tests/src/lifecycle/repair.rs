@@ -146,12 +146,9 @@ impl World {
                 .client
                 .run(&format!("vm rename new-{name} {name}"))?;
         }
-        // Only a scan brings snapshots back.
         for (name, view) in inventory {
             self.check_files_of(view)?;
-            if self.vm_exists(name)? {
-                self.vm(name).snapshots.clear();
-            } else {
+            if !self.vm_exists(name)? {
                 self.bring_back(view, removed.iter().any(|it| is_related(it, view)))?;
             }
         }

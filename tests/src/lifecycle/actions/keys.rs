@@ -29,6 +29,7 @@ impl World {
         let state = self.back_up_state()?;
         self.cluster.client.run(&encryption.add_key)?;
         self.cluster.client.run(&encryption.back_up)?;
+        self.wait_for_stored_snapshots()?;
         self.return_to(&state)?;
         self.check_encryption(&encryption)?;
         self.delete_unused_files()

@@ -98,7 +98,7 @@ impl World {
         // The cluster may have written the file again.
         self.cluster.kill_all_nodes();
         self.remove_stored(&loss.file)?;
-        let mut snapshots = self.vm(&vm).snapshots.clone();
+        let mut snapshots = std::mem::take(&mut self.vm(&vm).snapshots);
         match state {
             Some(file) => self.return_to(&file)?,
             None => self.discard_state()?,

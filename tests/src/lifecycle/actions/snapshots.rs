@@ -101,7 +101,7 @@ impl World {
         self.revert_and_compare(&vm, index)
     }
 
-    fn request_revert(&mut self, name: &str, index: usize) -> anyhow::Result<()> {
+    pub fn request_revert(&mut self, name: &str, index: usize) -> anyhow::Result<()> {
         let (snapshot, mut contents) = self.vm(name).snapshots[index].clone();
         let vm = self.vm(name);
         // This revert replaces a pending one, which the model has already applied to the later disks.
