@@ -10,6 +10,7 @@ mod images;
 mod requests;
 mod snapshots;
 mod supervisor;
+mod trackers;
 mod volumes;
 
 use std::collections::BTreeSet;

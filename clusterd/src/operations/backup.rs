@@ -11,6 +11,7 @@ use vm_backup::{DiskBackup, DiskPlan, Layer, Manifest};
 use super::attempt::files_of;
 use super::bandwidth::Pacer;
 use super::{Attempt, Describe, Fault, keys, repository, source, stream};
+use crate::host::broker::DiskPart;
 
 /// Extents that wait for slow storage.
 const QUEUED_MAX: usize = 4;
@@ -49,11 +50,30 @@ pub(super) async fn create(
     };
     let places: Vec<_> = vm.disks.iter().map(place).collect();
     let plan = repository.plan((&name, operation.attempt), &places, &tracker_names, full);
-    let plan = plan.await?;
+    let mut plan = plan.await?;
     let since = trackers
         .iter()
         .find(|it| Some(it.name.as_str()) == plan.since.as_deref());
-    let since = since.map(|tracker| tracker.id);
+    let mut since = since.map(|tracker| tracker.id);
+    // A stale tracker starts a new chain. If this node cannot check it, the reader does, and sends the whole disk.
+    let (broker, me) = (&attempt.member.host.broker, attempt.member.me.node);
+    for (disk, (from, _)) in places.iter().enumerate() {
+        let part = DiskPart {
+            disk,
+            snapshot: snapshot.id,
+            since,
+            offset: 0,
+        };
+        if since.is_some()
+            && from != DiskBackup::EXCLUDED
+            && source::reader(&state, &operation, disk, me) == Some(me)
+            && broker.is_tracker_stale(&state, vm, &part).await?
+        {
+            let anew = repository.plan((&name, operation.attempt), &places, &tracker_names, true);
+            plan = anew.await?;
+            since = None;
+        }
+    }
     let mut disks: Vec<DiskBackup> = Vec::new();
     for (number, disk) in plan.disks.iter().enumerate() {
         let earlier = operation.backed_up.get(&(number as u32));

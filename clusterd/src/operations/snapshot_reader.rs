@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cluster_model::{ClusterState, Liveness, Node, NodeId, NodeRole, SnapshotId, Vm, VmId};
 use host_util::failpoint;
-use proto::broker::ReadDiskReply;
+use proto::broker::{DiskPiece, ReadDiskReply};
 use vm_backup::Extent;
 
 use super::Fault;
@@ -11,6 +11,9 @@ use super::attempt::uid_of;
 use super::stream::{Extents, send};
 use crate::host::broker::DiskPart;
 use crate::member::Member;
+
+/// The longest piece of zeroes, whose length must fit 32 bits.
+const HOLE_BYTES_MAX: u64 = 1 << 30;
 
 /// The node that should read a VM's disks. On a shared directory only the writer is sure to see the latest data.
 pub(crate) fn reader(state: &ClusterState, vm: &Vm, me: NodeId) -> Option<NodeId> {
@@ -71,6 +74,7 @@ pub(crate) async fn read(
     if files_read(&member.state(), vm, &part).is_err() {
         confirm().await?;
     }
+    let (is_incremental, mut is_checked) = (part.since.is_some(), false);
     loop {
         let state = member.state();
         let before = files_read(&state, vm, &part)?;
@@ -80,6 +84,10 @@ pub(crate) async fn read(
             .filter(|vm| reader(&state, vm, me) == Some(me));
         let record = record.ok_or_else(|| Fault::Transient("the VM has moved".into()))?;
         let broker = &member.host.broker;
+        if !is_checked && broker.is_tracker_stale(&state, record, &part).await? {
+            part.since = None;
+        }
+        is_checked = true;
         let reply = broker
             .read_disk(&state, record, uid_of(member), &part)
             .await;
@@ -90,14 +98,40 @@ pub(crate) async fn read(
         if files_read(&after, vm, &part)? != before || has_moved {
             continue;
         }
-        let reply = reply?;
+        let mut reply = reply?;
         let next = reply.next;
+        if is_incremental && part.since.is_none() {
+            // The caller applies the pieces to an earlier backup, which may have data where the disk now has holes.
+            let snapshot = record.snapshot(part.snapshot);
+            let end = next.or(snapshot.and_then(|it| it.disk_bytes.get(part.disk).copied()));
+            reply.pieces = with_holes(reply.pieces, part.offset, end.unwrap_or_default());
+        }
         send_reply(reply, extents).await?;
         match next {
             Some(next) => part.offset = next,
             None => return Ok(()),
         }
     }
+}
+
+/// Adds pieces of zeroes, so that the result covers everything from `start` to `end`.
+fn with_holes(pieces: Vec<DiskPiece>, mut start: u64, end: u64) -> Vec<DiskPiece> {
+    let hole = |from: u64, to: u64| {
+        let offsets = (from..to).step_by(HOLE_BYTES_MAX as usize);
+        offsets.map(move |offset| DiskPiece {
+            offset,
+            length: HOLE_BYTES_MAX.min(to - offset) as u32,
+            ..DiskPiece::default()
+        })
+    };
+    let mut all = Vec::new();
+    for piece in pieces {
+        all.extend(hole(start, piece.offset));
+        start = piece.offset + u64::from(piece.length);
+        all.push(piece);
+    }
+    all.extend(hole(start, end));
+    all
 }
 
 /// Sends the pieces of one read. If it skipped everything, an empty extent shows the progress.

@@ -17,6 +17,7 @@ mod heartbeats;
 pub(crate) mod image;
 mod listing;
 mod nfs;
+mod outside_writes;
 mod space;
 
 use std::collections::HashMap;
@@ -353,7 +354,11 @@ impl Store {
         disk: &DiskToDelete,
     ) -> Result<(), VolumeError> {
         match self.open(volume).files() {
-            Ok(files) => files.delete_disk(disk).await,
+            Ok(files) => {
+                files.delete_disk(disk).await?;
+                self.remove_stamp(volume, &disk.path).await;
+                Ok(())
+            }
             // The cluster never erases a device.
             Err(_) => Ok(()),
         }

@@ -106,6 +106,17 @@ pub(super) async fn delete(
     Ok(wire::DeleteDiskReply {})
 }
 
+pub(super) async fn check_trackers(
+    store: &Store,
+    request: wire::CheckTrackersRequest,
+) -> Result<wire::CheckTrackersReply, Status> {
+    let file = request.file.unwrap_or_default();
+    let (volume, path) = (volume(file.volume)?, path(&file.path)?);
+    let stale = store.stale_trackers(&volume, &path, &request.trackers, Token(request.idle_token));
+    let stale = stale.await.map_err(to_status)?;
+    Ok(wire::CheckTrackersReply { stale })
+}
+
 pub(super) async fn list(
     store: &Store,
     request: wire::ListDisksRequest,

@@ -155,6 +155,14 @@ impl Broker for BrokerService {
         reply.await.map(Response::new)
     }
 
+    async fn check_trackers(
+        &self,
+        request: Request<wire::CheckTrackersRequest>,
+    ) -> Result<Response<wire::CheckTrackersReply>, Status> {
+        let reply = disks::check_trackers(&self.store, request.into_inner());
+        reply.await.map(Response::new)
+    }
+
     async fn claim(
         &self,
         request: Request<wire::ClaimRequest>,

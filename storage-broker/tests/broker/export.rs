@@ -317,3 +317,30 @@ async fn qcow2_import_follows_only_safe_backing_files() {
     assert!(small.unwrap_err().contains("use a larger disk"));
     assert!(!storage.root.path().join("e.raw").exists());
 }
+
+/// The trackers of a VM that was backed up while stopped have no files yet, so they do not prevent an export.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_through_an_export_makes_trackers_stale() {
+    if without("a_write_through_an_export_makes_trackers_stale") {
+        return;
+    }
+    let mut storage = Storage::start().await;
+    storage.create("d.raw", MIB, 3).await;
+    let mut daemon = crate::common::Daemon::start().await;
+    for (command, stale) in [
+        ("flush", vec![]),
+        ("read 0 4k", vec![]),
+        ("write 0 4k", vec![7_u64]),
+    ] {
+        let exporter = Exporter::start(&storage.url, "d.raw", 3, &[]).await;
+        succeed("qemu-io", &["-f", "raw", "-c", command, &exporter.uri]).await;
+        exporter.stop().await.unwrap();
+        let request = proto::broker::CheckTrackersRequest {
+            file: Some(crate::common::file(&storage.url, "d.raw")),
+            trackers: vec![7],
+            idle_token: 3,
+        };
+        let reply = daemon.client.check_trackers(request).await.unwrap();
+        assert_eq!(reply.into_inner().stale, stale, "{command}");
+    }
+}

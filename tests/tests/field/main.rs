@@ -41,6 +41,7 @@ mod migrations;
 mod network_faults;
 mod nfs_exports;
 mod operations;
+mod outside_writes;
 mod owners;
 mod post_copy;
 mod prepared_disks;

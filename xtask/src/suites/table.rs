@@ -68,6 +68,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::network_faults",
         "!tests/tests/field::nfs_exports",
         "!tests/tests/field::operations",
+        "!tests/tests/field::outside_writes",
         "!tests/tests/field::owners",
         "!tests/tests/field::prepared_disks",
         "!tests/tests/field::qemu",

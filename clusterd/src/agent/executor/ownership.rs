@@ -1,13 +1,18 @@
 //! Performs the steps that transfer and use ownership: proposals, claims and run permits.
 
+use std::time::Duration;
+
 use cluster_model::node::agent::Act;
-use cluster_model::{Command, ReleaseReason, Token, Vm};
+use cluster_model::{Command, PreparationStep, ReleaseReason, Token, Vm};
 use host_util::failpoint;
 
 use super::Executor;
 use crate::agent::permit;
 use crate::agent::step_error::StepError;
 use crate::host::broker::BrokerError;
+
+/// The longest delay of a stop by unresponsive storage.
+const STAMP_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Executor {
     /// Proposes a command as this node. Failpoints surround the cutover and the abort, which can race.
@@ -37,6 +42,7 @@ impl Executor {
                 failpoint::reach("agent.after_abort").await?;
             }
             command => {
+                self.stamp_if_stopped(&command).await;
                 context.log.propose_own(command).await?;
             }
         }
@@ -50,6 +56,37 @@ impl Executor {
         Ok(())
     }
 
+    /// Stores the disks' modification times before a command that leaves them without a writer. After a crash, a late
+    /// write would look like another program's.
+    async fn stamp_if_stopped(&self, command: &Command) {
+        let (vm, idle) = match command {
+            Command::Release {
+                vm,
+                expects,
+                reason:
+                    ReleaseReason::Stopped
+                    | ReleaseReason::StoppedUndrained
+                    | ReleaseReason::ShutdownTimedOut
+                    | ReleaseReason::GuestShutDown,
+                ..
+            }
+            | Command::Prepare {
+                vm,
+                step: PreparationStep::Finish { expects, .. },
+            } => (*vm, *expects),
+            _ => return,
+        };
+        let state = self.context.log.state();
+        let Some(record) = state.vms.get(&vm) else {
+            return;
+        };
+        let stamped = self.context.host.broker.stamp_disks(&state, record, idle);
+        let result = tokio::time::timeout(STAMP_TIMEOUT, stamped).await;
+        if !matches!(result, Ok(Ok(()))) {
+            tracing::warn!(%vm, ?result, "cannot store the disks' modification times, so backups may miss writes by other programs");
+        }
+    }
+
     pub(super) async fn claim(
         &self,
         act: Option<&Act>,
@@ -59,6 +96,11 @@ impl Executor {
         let context = &self.context;
         failpoint::reach("agent.before_claim").await?;
         context.host.broker.filled_files.wait_for(&vm.disks).await;
+        if matches!(act, Some(Act::Start { .. } | Act::Revert { .. })) {
+            // A preparation's `vm` lacks the trackers.
+            let (record, broker) = (self.vm(vm.id)?, &context.host.broker);
+            broker.stamp_disks(&self.state, record, Token::NONE).await?;
+        }
         if let Some(Act::TakeUpToken { nonce, .. }) = act
             && let Ok(monitor) = context.host.monitors.get(*nonce)
             && monitor.status.phase() == proto::monitor::Phase::Running

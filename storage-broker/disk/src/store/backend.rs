@@ -33,6 +33,11 @@ pub(super) trait Volume: Send + Sync {
 
     async fn stat(&self, path: &DiskPath) -> Result<Option<(FileHandle, DiskStat)>>;
 
+    /// A disk's modification time; `None` if it does not exist, or the volume reports none.
+    async fn modified_ns(&self, _path: &DiskPath) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Looks a disk up without changing it. With `claim`, this may already refuse a disk that has a newer token.
     async fn fence(&self, path: &DiskPath, claim: Option<Token>) -> Result<Box<dyn Fence>>;
 

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::files::PrivatePath;
 use super::{Store, VolumeError, VolumeRef};
 use crate::disk::{Disk, DiskError};
-use crate::volume::{DiskPath, VolumeAddress};
+use crate::volume::DiskPath;
 
 const DIRECTORY: &str = ".baton-data-maps";
 
@@ -261,16 +261,8 @@ impl Store {
         volume: &VolumeRef,
         image: &DiskPath,
     ) -> Result<Option<(u64, u64)>, VolumeError> {
-        let (VolumeAddress::Nfs(url), Some((file, stat))) =
-            (&volume.url.address(), self.stat(volume, image).await?)
-        else {
-            return Ok(None);
-        };
-        let export = self.open_export(volume, url);
-        let client = export.client().await?;
-        let stamp = client.stamp(export.broker(), &file).await;
-        let failed = |error| export.failed(&format!("inspect `{image}`"), error);
-        Ok(Some((stat.size_bytes, stamp.map_err(failed)?.modified_ns)))
+        let size_bytes = self.stat(volume, image).await?.map(|it| it.1.size_bytes);
+        Ok(size_bytes.zip(self.open(volume).modified_ns(image).await?))
     }
 }
 

@@ -237,7 +237,13 @@ impl World {
         let (disk, image) = (text(&view["disks"][0], "path"), self.image_path(&template)?);
         let mut maps = Vec::from_iter(&store.all_files()? - &before);
         maps.retain(|path| {
-            let directories = [RECORDS, DEFINITIONS, ".baton-heartbeats/", ".baton-nfs/"];
+            let directories = [
+                RECORDS,
+                DEFINITIONS,
+                ".baton-stamps/",
+                ".baton-heartbeats/",
+                ".baton-nfs/",
+            ];
             let is_data = path == disk || *path == image || path.ends_with(".fill");
             !is_data && !directories.iter().any(|it| path.starts_with(it))
         });

@@ -74,6 +74,22 @@ impl Volume for DirVolume {
         .await
     }
 
+    async fn modified_ns(&self, path: &DiskPath) -> Result<Option<u64>> {
+        let path = path.clone();
+        self.work("inspect a disk", move |volume| {
+            if volume.disk_size(&path)?.is_none() {
+                return Ok(None);
+            }
+            let metadata = volume
+                .open(path.as_str(), OFlag::O_RDONLY)
+                .and_then(|file| file.metadata())
+                .map_err(volume.failed("inspect a disk"))?;
+            let whole_ns = metadata.mtime().wrapping_mul(1_000_000_000);
+            Ok(Some(whole_ns.wrapping_add(metadata.mtime_nsec()) as u64))
+        })
+        .await
+    }
+
     async fn fence(&self, path: &DiskPath, _: Option<Token>) -> Result<Box<dyn Fence>> {
         Ok(Box::new(TokenFile {
             volume: self.clone(),

@@ -67,6 +67,15 @@ impl Volume for NfsVolume {
         Ok(found.map(|(_, file, attributes)| (file, stat(&attributes))))
     }
 
+    async fn modified_ns(&self, path: &DiskPath) -> Result<Option<u64>> {
+        let Some((file, _)) = Volume::stat(self, path).await? else {
+            return Ok(None);
+        };
+        let stamp = self.client().await?.stamp(self.broker(), &file).await;
+        let failed = |error| self.failed(&format!("inspect `{path}`"), error);
+        Ok(Some(stamp.map_err(failed)?.modified_ns))
+    }
+
     async fn fence(&self, path: &DiskPath, claim: Option<Token>) -> Result<Box<dyn Fence>> {
         let Some((connected, file, attributes)) = self.inspect(path).await? else {
             return Err(VolumeError::NotFound {
