@@ -69,7 +69,13 @@ impl Broker {
         self.ensure().await?;
         let what = "check a disk for writes by other programs";
         let reply = self.call(what, CALL_TIMEOUT, |mut client| async move {
-            client.check_trackers(request).await
+            match client.check_trackers(request).await {
+                // A broker that has outlived an upgrade must not prevent a start.
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    Ok(tonic::Response::new(wire::CheckTrackersReply::default()))
+                }
+                reply => reply,
+            }
         });
         Ok(reply.await?.stale)
     }
