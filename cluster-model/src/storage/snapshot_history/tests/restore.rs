@@ -91,7 +91,7 @@ impl Scene {
     fn has_lost_revert(&self) -> bool {
         let vm = self.world.vm(self.vm);
         let reason = vm.disk_mismatch().unwrap_or_default();
-        vm.is_held() && vm.reverts_to.is_none() && crate::text::is_kind(&reason, "RevertLost")
+        vm.is_held() && vm.reverts_to.is_none() && reason.contains("may be partly reverted")
     }
 }
 
