@@ -606,7 +606,7 @@ export interface paths {
         };
         /** Returns an image. */
         get: operations["ImageGet"];
-        /** Creates an image from an ISO, raw or qcow2 file in the request body. */
+        /** Creates or repairs an image from an ISO, raw or qcow2 file in the request body. */
         put: operations["ImageUpload"];
         post?: never;
         /** Deletes an image. */
@@ -5433,6 +5433,10 @@ export interface components {
         };
         /** @description A VM as recorded beside its disks. Volumes have the names that this cluster uses. */
         VmDefinition: {
+            /** @description The images of all its CDs. `spec` omits those that this cluster does not have. */
+            cdroms: string[];
+            /** @description Whether the VM had been deleted, and its disks were in the trash. */
+            deleted: boolean;
             name: string;
             /** @description Why the VM cannot be created from it, and what to do. Empty if it can. */
             problem: string;
@@ -5889,7 +5893,7 @@ export interface components {
              * @description With `measure`: its free space.
              */
             free_bytes: number;
-            /** @description With `definitions`: the images that this cluster does not have. VolumeFileLeave with `keep` registers one. */
+            /** @description With `definitions`: the images that this cluster does not have. VolumeFileLeave with `keep` registers one. One that had been deleted, moved or replaced has the state TRASHED. */
             images: components["schemas"]["VolumeFile"][];
             /** @description With `definitions`: the unused files that an unfinished copy has left. */
             incomplete: string[];
@@ -7308,6 +7312,8 @@ export interface operations {
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
                 "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+                /** @description `*`: the request fails with 412 if the object exists. */
+                "If-None-Match"?: components["parameters"]["If-None-Match"];
             };
             path: {
                 image: string;
