@@ -1,7 +1,8 @@
 //! Decides which snapshots of a stored definition still describe the files on the volumes.
 //!
 //! A snapshot is valid only if every later write has preserved its blocks. Each owner claims the newest snapshot's files
-//! together with the disks, so equal tokens show that the last owner knew that snapshot.
+//! together with the disks, so equal tokens show that the last owner knew that snapshot. A preparation claims only the
+//! disks, so the definition of a stopped VM also records its token.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +38,7 @@ impl SnapshotHistory {
             .snapshots
             .iter()
             .filter(|it| snapshots.iter().all(|kept| kept.id != it.id));
-        let is_pending =
-            vm.reverts_to.or(vm.resumes_from).is_some() || snapshots.iter().any(|it| !it.is_made());
+
         Some(SnapshotHistory {
             count,
             disks: vm
@@ -50,7 +50,7 @@ impl SnapshotHistory {
                 .flat_map(|it| &it.files)
                 .map(|it| it.path.clone())
                 .collect(),
-            token: (is_pending && vm.ownership.owner.is_none()).then_some(vm.ownership.token),
+            token: vm.ownership.owner.is_none().then_some(vm.ownership.token),
             snapshots,
             reverts_to: vm.reverts_to,
             revert_begun: vm.revert_begun,
@@ -194,11 +194,11 @@ impl SnapshotHistory {
         let has_later = files.keys().any(|it| {
             is_snapshot_file_of(it, disk) && token_of(it) >= token_of(disk) && !is_known(it)
         });
-        !has_later
-            && match self.snapshots.last().and_then(|it| it.file_of(number)) {
-                Some((file, _)) if file.made => token_of(&file.path) >= token_of(disk),
-                _ => self.token >= token_of(disk),
-            }
+        let newest = self.snapshots.last().and_then(|it| it.file_of(number));
+        let claimed = newest
+            .filter(|(file, _)| file.made)
+            .and_then(|(file, _)| token_of(&file.path));
+        !has_later && claimed.max(self.token) >= token_of(disk)
     }
 }
 

@@ -53,7 +53,7 @@ pub struct SnapshotHistory {
     pub(crate) count: usize,
     /// The files of its other snapshots and of its change trackers.
     pub(crate) other_files: BTreeSet<String>,
-    /// The token of a stopped VM whose next start must create snapshot files, revert or resume.
+    /// The token of a stopped VM. A disk with a newer one may have been written since.
     pub(crate) token: Option<Token>,
     pub(crate) reverts_to: Option<SnapshotId>,
     pub(crate) revert_begun: bool,

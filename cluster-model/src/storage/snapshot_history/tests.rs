@@ -116,3 +116,14 @@ fn pending_revert_is_refused_once_an_owner_may_have_completed_it() {
     }
     assert!(recover(&lost, &files).is_none());
 }
+
+#[test]
+fn snapshots_return_after_a_preparation_has_claimed_the_disk() {
+    let (mut lost, mut files) = lost_vm(true);
+    lost.ownership.owner = None;
+    lost.ownership.token.0 += 1;
+    files.get_mut(DISK).unwrap().1 = lost.ownership.token;
+    assert_eq!(survivors(&lost, &files), "ab");
+    files.get_mut(DISK).unwrap().1.0 += 1;
+    assert_eq!(survivors(&lost, &files), "");
+}
