@@ -142,6 +142,17 @@ async fn over_its_networks(
 
     // Migrate back through an MTU black hole, without another link to use.
     cluster.does("cluster set cluster_fallbacks=false").await?;
+    wait_until(
+        "both nodes to withdraw their fallback addresses",
+        async || {
+            let events = cluster.events().await?;
+            let withdrawals = events
+                .iter()
+                .filter(|it| it.kind == "node.addresses" && !it.detail.contains(MOVES));
+            Ok((withdrawals.count() >= 2).then_some(()))
+        },
+    )
+    .await?;
     members["n2"].send_packets_singly("eth1")?;
     members["n1"].lose_larger("eth1", 1_400)?;
     let end = cluster.migrate("vm-a", "n1").await?;
