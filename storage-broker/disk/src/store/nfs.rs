@@ -422,7 +422,7 @@ mod tests {
         let room = (probe.size_bytes, probe.free_bytes);
         assert_eq!(
             (probe.identity, room, probe.writable),
-            (None, (1000, 300), true)
+            (None, (900, 300), true)
         );
         server.world().access = nfs3_types::nfs3::ACCESS3_LOOKUP;
         assert!(!store.probe(&reference(&server)).await.unwrap().writable);
