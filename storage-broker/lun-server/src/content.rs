@@ -233,16 +233,17 @@ impl Content {
 }
 
 /// A crash while one file replaces another leaves two of one name. The newer one keeps it, and the other stays
-/// available under a name that shows up in `volume files`.
+/// available under a name that shows up in `volume files`. A replaced private file is no disk, and is deleted like a draft.
 fn with_unique_names(mut files: Vec<FoundFile>) -> Vec<FoundFile> {
     files.sort_by_key(|file| std::cmp::Reverse((file.token, file.id.serial)));
     let mut seen = BTreeMap::new();
     for file in &mut files {
-        if let Some(name) = &mut file.name
+        if let Some(name) = &file.name
             && let Some(newer) = seen.insert(name.clone(), file.id.head)
         {
             tracing::warn!(name, newer, older = file.id.head, "two files have one name");
-            *name = format!("duplicate-{}.raw", file.id.head);
+            file.name =
+                (!name.starts_with(".baton-")).then(|| format!("duplicate-{}.raw", file.id.head));
         }
     }
     files
@@ -278,6 +279,32 @@ impl HeldFile {
         match self {
             HeldFile::Thin(writer) => Ok(writer.discard(offset, length)?),
             HeldFile::Whole(device) => Ok(device.zero(offset, length)?),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_replaced_disk_is_kept_as_a_duplicate() {
+        for (name, older) in [
+            ("db.raw", Some("duplicate-1.raw")),
+            (".baton-vms/db.json", None),
+        ] {
+            let version = |head: u32| FoundFile {
+                id: LunFileId {
+                    head,
+                    serial: head.into(),
+                    nonce: 0,
+                },
+                name: Some(name.into()),
+                token: Token::NONE,
+            };
+            let files = with_unique_names(vec![version(1), version(2)]);
+            assert_eq!(files[0].name.as_deref(), Some(name));
+            assert_eq!(files[1].name.as_deref(), older);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Answers the requests that create, grow, delete and inspect disks.
 
 use cluster_model::ids::Token;
+use cluster_model::replicated::state::VolumeKind;
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
 use storage_disk::nfs::FileHandle;
@@ -92,11 +93,7 @@ pub(super) async fn delete(
     let disk = DiskToDelete {
         path,
         file: (!file.is_empty()).then(|| FileHandle(file.into())),
-        token: match request.token {
-            // An adopted image or file has no token until a VM claims it.
-            0 if volume.url.kind().has_account() => Token::NONE,
-            value => token(value)?,
-        },
+        token: deletion_token(volume.url.kind(), request.token)?,
         since: Token(request.since),
     };
     // First, so that a crash leaves no map without its image.
@@ -104,6 +101,14 @@ pub(super) async fn delete(
     store.delete_disk(&volume, &disk).await.map_err(to_status)?;
     tracing::info!(volume = %volume.url, path = %disk.path, token = %disk.token, "deleted");
     Ok(wire::DeleteDiskReply {})
+}
+
+/// An adopted file has no token until a VM claims it. Nor has a private file that 0.2.0 listed as a duplicate on a LUN.
+fn deletion_token(kind: VolumeKind, value: u32) -> Result<Token, Status> {
+    match value {
+        0 if kind.needs_broker() => Ok(Token::NONE),
+        value => token(value),
+    }
 }
 
 pub(super) async fn check_trackers(
@@ -158,4 +163,15 @@ pub(super) async fn stat(
     });
     let stats = futures::future::join_all(stats).await;
     Ok(wire::StatDisksReply { stats })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_without_a_token_can_be_deleted_from_a_lun() {
+        assert_eq!(deletion_token(VolumeKind::Lun, 0).unwrap(), Token::NONE);
+        assert!(deletion_token(VolumeKind::Nfs, 0).is_err());
+    }
 }
