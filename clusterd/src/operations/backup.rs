@@ -69,8 +69,9 @@ pub(super) async fn create(
             && source::reader(&state, &operation, disk, me) == Some(me)
             && broker.is_tracker_stale(&state, vm, &part).await?
         {
-            let anew = repository.plan((&name, operation.attempt), &places, &tracker_names, true);
-            plan = anew.await?;
+            let full_plan =
+                repository.plan((&name, operation.attempt), &places, &tracker_names, true);
+            plan = full_plan.await?;
             since = None;
         }
     }
