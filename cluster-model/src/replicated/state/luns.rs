@@ -94,7 +94,7 @@ pub enum Standing {
 pub struct LunFileId {
     /// The first segment.
     pub head: u32,
-    /// The index of the entry that created the file.
+    /// Orders the files by age. It is at least the index of the entry that created the file.
     pub serial: u64,
     /// A random number, by which its creator finds it.
     pub nonce: u64,

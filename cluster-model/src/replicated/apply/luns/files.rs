@@ -47,7 +47,12 @@ impl LunRecord {
         if self.files.len() < LunRecord::FILES_MAX
             && let Some(head) = self.free.take(1).iter().next()
         {
-            let serial = index.0;
+            // A cluster that was created again has a shorter log than the one that created the existing files.
+            // `may_trim` stands for feature level 5: older entries must replay to the same IDs.
+            let existing = self.files.values().filter(|_| self.may_trim);
+            let serial = existing
+                .map(|file| file.id.serial.saturating_add(1))
+                .fold(index.0, u64::max);
             let id = LunFileId {
                 head,
                 serial,

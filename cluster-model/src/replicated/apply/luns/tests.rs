@@ -87,6 +87,18 @@ impl San {
 }
 
 #[test]
+fn a_new_file_is_newer_than_those_of_an_earlier_cluster() {
+    for (level, is_newer) in [(LUN_TRIMS, true), (LUN_TRIMS - 1, false)] {
+        let mut san = San::new(FenceClass::Reservation);
+        san.world.state.level = level;
+        let old = san.create(1, "old.raw");
+        let record = Arc::make_mut(san.world.state.luns.get_mut(&san.volume).unwrap());
+        record.files.get_mut(&old.head).unwrap().id.serial = 1_000_000;
+        assert_eq!(san.create(1, "new.raw").serial > 1_000_000, is_newer);
+    }
+}
+
+#[test]
 fn a_file_passes_on_only_when_its_holder_unlocks_it() {
     let mut san = San::new(FenceClass::Reservation);
     let file = san.create(1, "a.raw");
