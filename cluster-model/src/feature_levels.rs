@@ -214,6 +214,9 @@ pub(crate) const TEAMS: u32 = 4;
 /// The audit log has people, tokens and changed fields, and also refusals, consoles and downloads.
 pub const AUDIT_DETAILS: u32 = 4;
 
+/// An event can require a role.
+pub(crate) const EVENT_ROLES: u32 = 5;
+
 /// VMs can run on storage leases, and an isolated node keeps them ([`crate::ownership::storage_lease`]).
 pub(crate) const STORAGE_LEASES: u32 = 4;
 

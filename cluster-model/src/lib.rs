@@ -93,7 +93,7 @@ pub use replicated::trust::{
 };
 pub use scheduling::fleet::{Fleet, NodeLoad, Observed};
 pub use scheduling::placement::{Choice, PlacementError, Score};
-pub use text::worded;
+pub use text::{worded, worded_with};
 
 /// The node that creates the cluster. Each later node's ID is the index of the entry that added it.
 pub const FIRST_NODE: NodeId = NodeId(1);

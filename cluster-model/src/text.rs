@@ -66,6 +66,11 @@ pub fn worded(stored: &str) -> String {
     })
 }
 
+/// Like [`worded`], but first applies `edit` to everything except the catalog's wording.
+pub fn worded_with(stored: &str, edit: &dyn Fn(&str) -> String) -> String {
+    worded(&encoding::edit_values(stored, edit))
+}
+
 /// Whether a stored text is a message of this kind, whichever level stored it.
 pub(crate) fn is_kind(stored: &str, kind: &str) -> bool {
     let has_wording = |template: &String| {

@@ -76,7 +76,7 @@ impl OptionalPart {
     }
 }
 
-/// A problem that an administrator must fix. Viewers can read all of it.
+/// A problem that an administrator must fix. [`cluster_model::AlertKind::least_role`] says who can read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// The part or the certificate.

@@ -238,6 +238,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     );
     // The JSON of earlier releases lacks some of their fields.
     for message in [
+        "Alert",
         "ScheduleSpec",
         "ScheduleView",
         "ScheduleListReply",

@@ -2,15 +2,18 @@
 //!
 //! The leader compares the nodes' reports with the alerts in the state, and logs the start and end of each
 //! ([`Recorder`]). Every node therefore shows the same alerts and start times. Conditions that follow from the state
-//! alone, such as a lost node or a held VM, are computed on demand ([`of_state`]).
+//! alone, such as a lost node or a held VM, are computed on demand ([`for_reader`]).
 
+mod audience;
 mod derived;
+mod recorded;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::derived::of_state;
+pub use self::audience::{ActiveAlert, Reader, Unrestricted};
+pub use self::derived::for_reader;
 use crate::feature_levels::{CLUSTER_NETWORKS, FAULT_ALERTS, PROTECTED_NETWORKS};
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
@@ -34,7 +37,7 @@ const DISK_ROOM_PERMILLE: u16 = 850;
 /// Backups may fail for this long without an alert, which allows for a server restart.
 const BACKUPS_PATIENCE_MS: u64 = 3_600_000;
 
-/// An alert as shown to users.
+/// An [`ActiveAlert`] without its objects and role, as earlier releases list it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertDescription {
     /// The stable name of the alert's kind.
@@ -421,6 +424,18 @@ impl AlertEvaluator<'_> {
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::AlertDescription as Shown;
+
+/// Lists all derived and recorded alerts, the most serious first.
+#[doc(hidden)]
+pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
+    let describe = |alert: ActiveAlert| AlertDescription {
+        kind: alert.kind,
+        since_ms: alert.since_ms,
+        says: alert.says,
+    };
+    let alerts = for_reader(state, &Unrestricted, 0);
+    alerts.into_iter().map(describe).collect()
+}
 
 /// Returns the commands that raise and clear alerts at once, without damping.
 #[doc(hidden)]

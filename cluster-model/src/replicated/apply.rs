@@ -257,6 +257,7 @@ impl ClusterState {
             kind: kind.to_owned(),
             detail: clip(detail, DETAIL_BYTES_MAX),
             why: why.filter(|_| entry.safeguards.hold(Safeguard::EventsSayWhy)),
+            least_role: None,
         }));
         entry.sequence += 1;
         self.trim_events();

@@ -5,10 +5,20 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
+use crate::replicated::trust::Role;
 use crate::text::text;
 
 /// The limit on active alerts. An operator could not read more.
 pub const ALERTS_MAX: usize = 256;
+
+/// The optional parts whose errors name servers that only an admin may look up.
+const ADMIN_PARTS: [&str; 5] = [
+    "OIDC sign-in",
+    "directory sign-in",
+    "alert webhook",
+    "alert mail",
+    "trace export",
+];
 
 /// The subject of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -90,6 +100,9 @@ pub struct Event {
     /// Set for automatic actions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<Why>,
+    /// Set if a viewer may not read the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub least_role: Option<Role>,
 }
 
 /// Identifies an alert. At most one alert per value is active.
@@ -150,6 +163,14 @@ impl AlertKind {
             AlertKind::MemoryPressure(_) => "memory-pressure",
             AlertKind::PartFailing(..) => "part-failing",
             AlertKind::CertificateEnds(..) => "certificate-ends",
+        }
+    }
+
+    /// Returns the lowest role that sees the alert and its events. Events store it, so a change needs a format level.
+    pub fn least_role(&self) -> Role {
+        match self {
+            AlertKind::PartFailing(_, part) if ADMIN_PARTS.contains(&part.as_str()) => Role::Admin,
+            _ => Role::Viewer,
         }
     }
 

@@ -151,13 +151,15 @@ impl LunRecord {
 
 impl ClusterState {
     /// Describes each LUN that cannot grow until some hosts rescan it.
-    pub(crate) fn delayed_lun_growth(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn delayed_lun_growth(&self) -> impl Iterator<Item = (VolumeId, String)> {
         self.luns.iter().filter_map(|(id, record)| {
             let nodes = Vec::from_iter(record.smaller_hosts().map(|(_, it)| self.node_label(it)));
             let (volume, nodes) = (self.volume_label(*id), nodes.join(", "));
             let remedy = "rescan it there, and resize its multipath map";
             (!nodes.is_empty()).then(|| {
-                format!("volume {volume} cannot grow: its LUN is smaller on {nodes}; {remedy}")
+                let says =
+                    format!("volume {volume} cannot grow: its LUN is smaller on {nodes}; {remedy}");
+                (*id, says)
             })
         })
     }

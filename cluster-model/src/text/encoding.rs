@@ -80,6 +80,22 @@ pub(super) fn decode(text: &str, mut word: impl FnMut(&str, &[Fact<'_>]) -> Stri
     decoded
 }
 
+/// Applies `edit` to the plain text and the values of the facts.
+pub(super) fn edit_values(text: &str, edit: &dyn Fn(&str) -> String) -> String {
+    let mut edited = String::with_capacity(text.len());
+    for (marker, run) in runs(text) {
+        let (name, value) = run.split_at(match marker {
+            Some(START) => run.len(),
+            Some(FACT) => run.find('=').map_or(run.len(), |at| at + 1),
+            _ => 0,
+        });
+        edited.extend(marker);
+        edited.push_str(name);
+        edited.push_str(&edit(value));
+    }
+    edited
+}
+
 /// The longest prefix of at most `bytes_max` bytes.
 pub(super) fn prefix(text: &str, bytes_max: usize) -> &str {
     let mut ends = (0..=bytes_max.min(text.len())).rev();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::cluster::alert::{self, AlertDescription};
-use cluster_model::{ClusterState, Liveness, Node, counted};
+use cluster_model::cluster::alert::{self, ActiveAlert, Reader, Unrestricted};
+use cluster_model::{ClusterState, Liveness, Node, Object, Vm, counted};
 use host_util::file_fault::FileFault;
 
 use super::soft_state::SoftState;
@@ -65,32 +65,38 @@ pub type ByKind = BTreeMap<&'static str, Vec<String>>;
 /// [`current`], grouped by kind.
 pub fn by_kind(state: &ClusterState, soft: &SoftState) -> ByKind {
     let mut kinds = ByKind::new();
-    for alert in current(state, soft) {
+    for alert in current(state, soft, &Unrestricted, 0) {
         debug_assert!(KINDS.contains(&alert.kind), "{}", alert.kind);
         kinds.entry(alert.kind).or_default().push(alert.says);
     }
     kinds
 }
 
-/// The alerts that follow from the state and the nodes' reports, most urgent first.
-pub fn current(state: &ClusterState, soft: &SoftState) -> Vec<AlertDescription> {
-    let new = |kind, says| AlertDescription {
-        kind,
-        since_ms: 0,
-        says,
-    };
+/// The alerts that a reader sees, from the state and the nodes' reports, most urgent first.
+pub fn current(
+    state: &ClusterState,
+    soft: &SoftState,
+    reader: &dyn Reader,
+    now_ms: u64,
+) -> Vec<ActiveAlert> {
     let up = || (state.nodes.values()).filter(|node| node.liveness == Liveness::Up);
     let mut alerts = Vec::new();
     if let Some(why) = &soft.unknown {
         let text = format!("node reports are unavailable: {why}");
-        alerts.push(new("reports-unknown", text));
+        alerts.push(ActiveAlert::new(
+            "reports-unknown",
+            &[Object::Cluster],
+            text,
+        ));
     }
-    let suspects = up().filter_map(|node| suspicion(state, soft, node));
-    alerts.extend(suspects.map(|text| new("node-suspect", text)));
-    alerts.extend(storage_refusals(state, soft).map(|(kind, text)| new(kind, text)));
-    alerts.extend(alert::of_state(state));
-    let retries = up().filter_map(|node| soft.retry_alert(state, node.id));
-    alerts.extend(retries.map(|text| new("operation-failing", text)));
+    alerts.extend(up().filter_map(|node| {
+        let (objects, text) = ([Object::Node(node.id)], suspicion(state, soft, node)?);
+        Some(ActiveAlert::new("node-suspect", &objects, text))
+    }));
+    alerts.extend(storage_refusals(state, soft, reader));
+    alerts.extend(alert::for_reader(state, reader, now_ms));
+    alerts.extend(up().filter_map(|node| soft.failing_operations(state, node.id, reader)));
+    alerts.retain(|alert| alert.is_for(state, reader));
     alerts
 }
 
@@ -125,16 +131,21 @@ fn suspicion(state: &ClusterState, soft: &SoftState, node: &Node) -> Option<Stri
 fn storage_refusals(
     state: &ClusterState,
     soft: &SoftState,
-) -> impl Iterator<Item = (&'static str, String)> {
-    let mut waiting: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for vm in state.vms.values() {
+    reader: &dyn Reader,
+) -> Vec<ActiveAlert> {
+    let mut waiting: BTreeMap<String, Vec<&Vm>> = BTreeMap::new();
+    for vm in state.vms.values().filter(|vm| reader.sees(vm)) {
         if let Some(says) = soft.storage_says(state, vm) {
-            waiting.entry(says).or_default().push(vm.name.as_str());
+            waiting.entry(says).or_default().push(vm);
         }
     }
-    waiting
-        .into_iter()
-        .map(|(says, names)| storage_alert(&says, &names))
+    let alerts = waiting.into_iter().map(|(says, vms)| {
+        let names = Vec::from_iter(vms.iter().map(|vm| vm.name.as_str()));
+        let objects = Vec::from_iter(vms.iter().map(|vm| Object::Vm(vm.id)));
+        let (kind, text) = storage_alert(&says, &names);
+        ActiveAlert::new(kind, &objects, text)
+    });
+    alerts.collect()
 }
 
 /// Returns the kind and the message for the VMs that wait for one reason.

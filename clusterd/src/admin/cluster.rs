@@ -9,17 +9,19 @@ pub(super) mod rules;
 pub(super) mod settings;
 pub(super) mod upgrade;
 
-use cluster_model::cluster::alert::AlertDescription;
+use cluster_model::cluster::alert::ActiveAlert;
 use cluster_model::operations::coverage::vms_without_backup;
 use cluster_model::scheduling::admission;
-use cluster_model::{Liveness, MigrationState, NodeId, NodeRole};
+use cluster_model::{Liveness, MigrationState, NodeId, NodeRole, Object};
 use proto::admin::{
-    Alert, ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest, Silence,
+    ClusterInitReply, ClusterInitRequest, ClusterStatusReply, ClusterStatusRequest, Silence,
     VersionReply, VersionRequest,
 };
 use tonic::{Code, Status};
 
+use super::alerts::{self, NO_QUORUM};
 use super::error::invalid;
+use super::pipeline::Recipient;
 use super::principal::Principal;
 use super::service::{AdminService, name, parse_change};
 use super::storage::credentials;
@@ -159,20 +161,12 @@ impl AdminService {
         let is_up = |node: &&cluster_model::Node| node.liveness == Liveness::Up;
         let member = self.backend.node().ok().and_then(|node| node.member());
         let moved = member.and_then(|member| announcement::mismatch(&member.me, &state));
-        let moved = moved.filter(|_| !quorum).map(|says| AlertDescription {
-            kind: super::alerts::NO_QUORUM,
-            since_ms: 0,
-            says,
-        });
-        let alerts = moved
-            .into_iter()
-            .chain(super::alerts::current(&state, &soft));
-        let alerts = alerts.take(ALERTS_MAX).map(|alert| Alert {
-            kind: alert.kind.into(),
-            text: alert.says,
-            since_at_ms: alert.since_ms,
-        });
-        let alerts = alerts.collect();
+        let moved = moved.filter(|_| !quorum);
+        let moved = moved.map(|says| ActiveAlert::new(NO_QUORUM, &[Object::Cluster], says));
+        let recipient = Recipient::new(&state, principal.who());
+        let alerts = alerts::current(&state, &soft, &recipient, self.backend.wall_ms());
+        let alerts = moved.into_iter().chain(alerts).take(ALERTS_MAX);
+        let alerts = alerts.map(|alert| recipient.alert(alert)).collect();
         let silences = (state.scheduling.silences_at(self.backend.wall_ms()))
             .map(|(kind, ends_at_ms)| Silence {
                 kind: kind.into(),

@@ -4,13 +4,14 @@ pub(super) mod plans;
 
 use std::time::Duration;
 
+use cluster_model::cluster::alert::Reader;
 use cluster_model::cluster::links;
 use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Object, Observed,
-    Rejection, SchedulingCommand, Vm, VmId, worded,
+    AlertKind, Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Object,
+    Observed, Rejection, SchedulingCommand, Vm, VmId, worded,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
@@ -23,6 +24,7 @@ use tonic::{Code, Status};
 use self::plans::stranded_warning;
 use super::access::visibility;
 use super::error::{rejected, status};
+use super::pipeline::Recipient;
 use super::principal::Principal;
 use super::service::{AdminService, name, node_named, parse_change};
 use super::views;
@@ -67,6 +69,12 @@ impl AdminService {
         };
         let node = node_named(&state, &named)?.id;
         let mut reply = self.backend.node_check(principal, node).await?;
+        let recipient = Recipient::new(&state, principal.who());
+        // The finding about a failing part repeats its alert.
+        reply.checks.retain(|finding| {
+            let alert = AlertKind::PartFailing(node, finding.name.clone());
+            recipient.has_role(alert.least_role())
+        });
         reply.monitors.retain(|monitor| {
             let vm = state.vms.values().find(|vm| vm.name.as_str() == monitor.vm);
             principal.sees_records_of(vm)

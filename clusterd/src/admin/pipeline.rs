@@ -9,6 +9,7 @@
 mod digest;
 mod exit;
 mod limits;
+mod recipient;
 mod redaction;
 mod schema;
 mod scope;
@@ -19,6 +20,7 @@ use futures::future::BoxFuture;
 use tonic::{Request, Status, Streaming};
 
 pub(super) use self::digest::digest;
+pub(super) use self::recipient::Recipient;
 pub(super) use self::stages::AuthenticationKey;
 use self::stages::{Admitted, Authenticated};
 use self::targets::{Target, Targeted};

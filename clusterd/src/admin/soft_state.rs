@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::{ClusterState, LogIndex, NodeId, NodeLoad, Observed, Vm, VmId, VolumeId};
+use cluster_model::cluster::alert::{ActiveAlert, Reader, Unrestricted};
+use cluster_model::{
+    ClusterState, LogIndex, NodeId, NodeLoad, Object, Observed, Vm, VmId, VolumeId,
+};
 use proto::monitor::{MonitorStatus, Phase};
 
 use crate::host::retries::Retry;
@@ -104,16 +107,33 @@ impl SoftState {
 
     /// The alert text for a node that keeps retrying operations.
     pub fn retry_alert(&self, state: &ClusterState, node: NodeId) -> Option<String> {
-        let retries = &self.nodes.get(&node)?.retries;
+        Some(self.failing_operations(state, node, &Unrestricted)?.says)
+    }
+
+    /// The alert for the operations that a node keeps retrying. A reader with tags sees only those of its VMs.
+    pub(super) fn failing_operations(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        reader: &dyn Reader,
+    ) -> Option<ActiveAlert> {
+        let is_seen = |retry: &&Retry| match retry.vm {
+            Some(vm) => reader.sees_object(state, Object::Vm(vm)),
+            None => reader.tags().is_none(),
+        };
+        let retries = Vec::from_iter(self.nodes.get(&node)?.retries.iter().filter(is_seen));
         let first = retries.first()?;
         let vm = first.vm.and_then(|vm| state.vms.get(&vm));
-        Some(format!(
+        let says = format!(
             "{} keeps retrying {}; {}{}",
             state.node_label(node),
             cluster_model::counted(retries.len(), "operation"),
             vm.map(|vm| format!("VM {}: ", vm.name)).unwrap_or_default(),
-            first.error
-        ))
+            reader.quote(&first.error)
+        );
+        let mut objects = vec![Object::Node(node)];
+        objects.extend(retries.iter().filter_map(|it| it.vm.map(Object::Vm)));
+        Some(ActiveAlert::new("operation-failing", &objects, says))
     }
 
     /// Explains why a guest is waiting for storage, with volume names in place of URLs.

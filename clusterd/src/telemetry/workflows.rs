@@ -207,6 +207,7 @@ mod tests {
             kind: kind.into(),
             detail: kind.into(),
             why: None,
+            least_role: None,
         };
         state.events.push_back(event.into());
     }

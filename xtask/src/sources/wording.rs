@@ -22,6 +22,12 @@ const NOT_STORED: &[&str] = &[
     // Names of preflight checks.
     "cpu features",
     "cpu maker",
+    // Names of optional parts, which `apply` only compares.
+    "OIDC sign-in",
+    "directory sign-in",
+    "alert webhook",
+    "alert mail",
+    "trace export",
     // An assertion, and the reason for a lint exception.
     "tokens only grow",
     "the fields have the meanings",

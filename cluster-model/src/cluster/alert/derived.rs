@@ -2,37 +2,53 @@
 
 use std::collections::BTreeMap;
 
-use super::AlertDescription;
+use super::{ActiveAlert, Reader, recorded};
 use crate::cluster::cpu_report;
-use crate::ids::{NodeId, VolumeId};
-use crate::replicated::event::{AlertKind, counted};
+use crate::replicated::event::{Object, counted};
 use crate::replicated::rules::quorum;
 use crate::replicated::state::{
     ClusterState, Desired, Key, Liveness, MaintenanceState, NicModel, Node, Vm,
 };
 use crate::text::worded;
 
-/// Lists all derived and recorded alerts, the most serious first.
-pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
-    let mut shown = Vec::new();
-    let mut say = |kind: &'static str, says: String| {
-        shown.push(AlertDescription {
-            kind,
-            since_ms: 0,
-            says,
-        });
-    };
+/// Lists the derived and recorded alerts that a reader sees, the most serious first.
+///
+/// `now_ms` only decides which VMs an overdue backup concerns.
+pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec<ActiveAlert> {
+    let mut alerts = of_nodes(state);
+    alerts.extend(of_hardware(state));
+    alerts.extend(of_schedules(state, reader));
+    alerts.extend(of_cluster(state, reader));
+    // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
+    let stored = state.alerts.iter();
+    alerts.extend(stored.filter_map(|it| recorded::describe(state, it, reader, now_ms)));
+    let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
+    let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
+    alerts.extend(vms.values().filter_map(|vm| of_vm(state, vm, reader)));
+    alerts.retain(|alert| alert.is_for(state, reader));
+    alerts
+}
+
+/// The alerts for nodes that are out of service.
+fn of_nodes(state: &ClusterState) -> Vec<ActiveAlert> {
+    let mut alerts = Vec::new();
+    let mut say = |kind, object, says| alerts.push(ActiveAlert::new(kind, &[object], says));
     if let Some(shutdown) = &state.scheduling.shutdown {
-        say("cluster-shutdown", of_shutdown(state, &shutdown.actor));
+        say(
+            "cluster-shutdown",
+            Object::Cluster,
+            of_shutdown(state, &shutdown.actor),
+        );
     }
     for node in state.nodes.values() {
         match node.liveness {
             Liveness::Lost => {
                 let (kind, says) = of_lost_node(state, node);
-                say(kind, says);
+                say(kind, Object::Node(node.id), says);
             }
             Liveness::Quarantined => say(
                 "node-quarantined",
+                Object::Node(node.id),
                 format!(
                     "node {} is quarantined after repeated losses and accepts no VMs; to release it: clusterctl uncordon {}",
                     node.name, node.name
@@ -41,28 +57,36 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
             Liveness::Joining | Liveness::Up => {}
         }
     }
-    for (kind, says) in of_hardware(state).into_iter().chain(of_schedules(state)) {
-        say(kind, says);
+    alerts
+}
+
+/// The alerts for storage, failover, the quorum and moves to other clusters.
+fn of_cluster(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
+    let mut alerts = Vec::new();
+    let mut say = |kind, object, says| alerts.push(ActiveAlert::new(kind, &[object], says));
+    for &volume in state.accounts.keys() {
+        if let Some(refusal) = state.account_refusal(volume) {
+            say("storage-refuses", Object::Volume(volume), worded(&refusal));
+        }
     }
-    for refusal in (state.accounts.keys()).filter_map(|id| state.account_refusal(*id)) {
-        say("storage-refuses", worded(&refusal));
+    for (name, image) in &state.images {
+        if let Some(advice) = image.repair_advice(image.original_name(name).as_str()) {
+            say(
+                "image-damaged",
+                Object::Volume(image.volume),
+                worded(&advice),
+            );
+        }
     }
-    for advice in state
-        .images
-        .iter()
-        .filter_map(|(name, it)| it.repair_advice(it.original_name(name).as_str()))
-    {
-        say("image-damaged", worded(&advice));
-    }
-    for says in state.delayed_lun_growth() {
-        say("lun-rescan-needed", says);
+    for (volume, says) in state.delayed_lun_growth() {
+        say("lun-rescan-needed", Object::Volume(volume), says);
     }
     if let Some(disarmed) = &state.scheduling.disarmed {
         let says = format!(
             "failover was disarmed by {}; to arm it: clusterctl ha arm",
             disarmed.actor
         );
-        say("ha-disarmed", says);
+        say("ha-disarmed", Object::Cluster, says);
     }
     // Powering off one drained voter may be safe, while powering off several loses the quorum.
     let drained = |node: &&Node| {
@@ -70,50 +94,27 @@ pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
             && node.liveness == Liveness::Up
             && state.voters.contains(&node.id)
     };
-    if let Some((name, why)) = state.nodes.values().filter(drained).find_map(|node| {
+    if let Some((node, why)) = state.nodes.values().filter(drained).find_map(|node| {
         let why = quorum::may_power_off(state, node.id).err()?;
-        Some((&node.name, why))
+        Some((node, why))
     }) {
-        say("votes-needed", format!("{name} is drained; {why}"));
+        let says = format!("{} is drained; {why}", node.name);
+        say("votes-needed", Object::Node(node.id), says);
     }
     for migration in state.migrations.values() {
-        if let Some(obstacle) = state.remotes.obstacle(migration.id).map(worded) {
+        if let Some(obstacle) = state.remotes.obstacle(migration.id) {
+            let obstacle = reader.quote(obstacle);
             let ([vm, from, to], id) = (state.migration_labels(migration), migration.id);
             say(
                 "move-unfinished",
+                Object::Vm(migration.vm),
                 format!(
                     "the move of {vm} from {from} to {to} is unfinished: {obstacle}; see: clusterctl migration show {id}"
                 ),
             );
         }
     }
-    let vms = state.vms.with(Key::Held).chain(state.vms.unowned());
-    let vms: BTreeMap<_, _> = vms.map(|vm| (vm.id, vm)).collect();
-    for (kind, says) in vms.values().filter_map(|vm| of_vm(state, vm)) {
-        say(kind, says);
-    }
-    // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
-    let written = state.alerts.iter().map(|alert| AlertDescription {
-        kind: alert.kind.as_str(),
-        since_ms: alert.since_ms,
-        says: match &alert.kind {
-            AlertKind::VolumeSilent(id) => match waiting(state, *id) {
-                0 => alert.says.clone(),
-                count => format!("{} ({} affected)", alert.says, counted(count, "running VM")),
-            },
-            AlertKind::PathLost(node, id) => match gateway_name(state, *node, *id) {
-                None => alert.says.clone(),
-                Some(relay) => format!("{}; its I/O is redirected through {relay}", alert.says),
-            },
-            _ => alert.says.clone(),
-        },
-    });
-    let nodes = shown
-        .iter()
-        .take_while(|alert| !alert.kind.starts_with("machine"))
-        .count();
-    shown.splice(nodes..nodes, written);
-    shown
+    alerts
 }
 
 fn of_shutdown(state: &ClusterState, actor: &str) -> String {
@@ -160,7 +161,7 @@ fn of_lost_node(state: &ClusterState, node: &Node) -> (&'static str, String) {
 }
 
 /// The alert for a VM that is held or waits.
-fn of_vm(state: &ClusterState, vm: &Vm) -> Option<(&'static str, String)> {
+fn of_vm(state: &ClusterState, vm: &Vm, reader: &dyn Reader) -> Option<ActiveAlert> {
     let name = &vm.name;
     let hold = if vm.is_held_needlessly() {
         vm.disk_mismatch()
@@ -170,7 +171,7 @@ fn of_vm(state: &ClusterState, vm: &Vm) -> Option<(&'static str, String)> {
     let (kind, mut says) = if let Some(reason) = hold {
         (
             "machine-held",
-            format!("VM {name} is held: {}", worded(&reason)),
+            format!("VM {name} is held: {}", reader.quote(&reason)),
         )
     } else if let Some(reason) = state.comparison_wait(vm) {
         ("machine-waits", format!("VM {name} is waiting: {reason}"))
@@ -188,16 +189,16 @@ fn of_vm(state: &ClusterState, vm: &Vm) -> Option<(&'static str, String)> {
     if let Some(advice) = state.stranded_advice(vm) {
         says += &format!("; {advice}");
     }
-    Some((kind, says))
+    Some(ActiveAlert::new(kind, &[Object::Vm(vm.id)], says))
 }
 
 /// The alerts for nodes that cannot run VMs as the others do.
-fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
+fn of_hardware(state: &ClusterState) -> Vec<ActiveAlert> {
     let mut alerts = Vec::new();
     for node in state.nodes.values() {
         let name = &node.name;
         if state.lacks_kvm(node) {
-            alerts.push(("kvm-missing", format!(
+            alerts.push(ActiveAlert::new("kvm-missing", &[Object::Node(node.id)], format!(
                 "node {name} does not use KVM and accepts no VMs; enable VT-x or AMD-V, check qemu-accel in its clusterd.toml, and restart clusterd"
             )));
         }
@@ -211,78 +212,73 @@ fn of_hardware(state: &ClusterState) -> Vec<(&'static str, String)> {
             .is_some_and(|facts| facts.hardware.lacks_vhost_net)
             && state.owned_by(node.id).any(has_virtio_nic)
         {
-            alerts.push(("vhost-net-missing", format!(
+            alerts.push(ActiveAlert::new("vhost-net-missing", &[Object::Node(node.id)], format!(
                 "node {name} cannot open /dev/vhost-net, so its VMs have slower networking; run `modprobe vhost_net` there, restart clusterd, and migrate or restart the VMs"
             )));
         }
     }
     alerts.extend(cpu_report::below_baseline(state).map(|(node, lacks)| {
         let (name, lacks) = (&node.name, lacks.join(", "));
-        ("cpu-baseline", format!("node {name} accepts no VMs that use the CPU baseline, because it lacks {lacks}; see: clusterctl cpu"))
+        ActiveAlert::new("cpu-baseline", &[Object::Node(node.id)], format!("node {name} accepts no VMs that use the CPU baseline, because it lacks {lacks}; see: clusterctl cpu"))
     }));
     alerts
 }
 
 /// The alerts for schedules that lack a VM, or cannot take a snapshot or remove expired backups.
-fn of_schedules(state: &ClusterState) -> Vec<(&'static str, String)> {
-    let first_of = |first: &str, others: usize| match others {
-        0 => first.to_owned(),
-        _ => format!("{first} and {others} more"),
-    };
+fn of_schedules(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
     let mut alerts = Vec::new();
     for (name, schedule) in &state.operations.snapshot_schedules {
-        let mut failed = schedule.failed(state);
-        if let Some((vm, error)) = failed.next() {
-            let (vms, error) = (first_of(vm.name.as_str(), failed.count()), worded(error));
+        if let Some((objects, vms, error)) = failures(schedule.failed(state), reader) {
             let says = format!("schedule {name} cannot take a snapshot of {vms}: {error}");
-            alerts.push(("scheduled-snapshot-failed", says));
+            alerts.push(ActiveAlert::new(
+                "scheduled-snapshot-failed",
+                &objects,
+                says,
+            ));
         }
     }
     for (name, schedule) in &state.operations.schedules {
-        if let [first, others @ ..] = &schedule.absent(state)[..] {
+        // A deleted VM belongs to no team.
+        if reader.tags().is_none()
+            && let [first, others @ ..] = &schedule.absent(state)[..]
+        {
             let vms = first_of(first, others.len());
-            alerts.push(("scheduled-vm-absent", format!(
+            alerts.push(ActiveAlert::new("scheduled-vm-absent", &[Object::Cluster], format!(
                 "schedule {name} cannot back up {vms}: deleted or moved away; restore the VM, change the schedule's VMs (see: clusterctl backup schedule update --help), or remove the schedule (clusterctl backup schedule remove {name})"
             )));
         }
-        let mut unverified = schedule.unverified(state);
-        if let Some((vm, error)) = unverified.next() {
-            let vms = first_of(vm.name.as_str(), unverified.count());
-            let volume = state.volume_label(schedule.spec.volume);
-            alerts.push((
-                "backup-verify-failed",
-                format!(
-                    "the backups of {vms} on {volume} failed the verification of schedule {name}: {}",
-                    worded(error)
-                ),
-            ));
+        let volume = state.volume_label(schedule.spec.volume);
+        if let Some((objects, vms, error)) = failures(schedule.unverified(state), reader) {
+            let says = format!(
+                "the backups of {vms} on {volume} failed the verification of schedule {name}: {error}"
+            );
+            alerts.push(ActiveAlert::new("backup-verify-failed", &objects, says));
         }
-        let mut unpruned = schedule.unpruned(state);
-        if let Some((vm, error)) = unpruned.next() {
-            let vms = first_of(vm.name.as_str(), unpruned.count());
-            let volume = state.volume_label(schedule.spec.volume);
-            alerts.push((
-                "backup-prune-failed",
-                format!(
-                    "schedule {name} cannot remove the expired backups of {vms} on {volume}: {}",
-                    worded(error)
-                ),
-            ));
+        if let Some((objects, vms, error)) = failures(schedule.unpruned(state), reader) {
+            let says = format!(
+                "schedule {name} cannot remove the expired backups of {vms} on {volume}: {error}"
+            );
+            alerts.push(ActiveAlert::new("backup-prune-failed", &objects, says));
         }
     }
     alerts
 }
 
-/// Returns the name of the node that relays `node`'s I/O to a volume.
-fn gateway_name(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<String> {
-    let way = state.volumes.get(&volume)?.redirected.get(&node)?;
-    Some(state.node_label(way.through))
+/// Summarizes the failures that the reader sees: their VMs, a label for those, and the first error.
+fn failures<'s>(
+    all: impl Iterator<Item = (&'s Vm, &'s str)>,
+    reader: &dyn Reader,
+) -> Option<(Vec<Object>, String, String)> {
+    let seen = Vec::from_iter(all.filter(|(vm, _)| reader.sees(vm)));
+    let (first, error) = seen.first()?;
+    let objects = seen.iter().map(|(vm, _)| Object::Vm(vm.id)).collect();
+    let label = first_of(first.name.as_str(), seen.len() - 1);
+    Some((objects, label, reader.quote(error)))
 }
 
-/// Counts the VMs that should run and have a disk on a volume.
-fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
-    let wait = state.vms.values().filter(|vm| {
-        vm.desired == Desired::Running && vm.disks.iter().any(|disk| disk.volume == volume)
-    });
-    wait.count()
+fn first_of(first: &str, others: usize) -> String {
+    match others {
+        0 => first.to_owned(),
+        _ => format!("{first} and {others} more"),
+    }
 }

@@ -1,9 +1,13 @@
 //! Records the start and the end of each alert, with an event for both.
 
+use std::sync::Arc;
+
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
+use crate::feature_levels::EVENT_ROLES;
 use crate::replicated::event::{ALERTS_MAX, Alert, AlertKind, Severity};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ClusterState;
+use crate::replicated::trust::Role;
 use crate::text::text;
 
 impl ClusterState {
@@ -40,6 +44,12 @@ impl ClusterState {
             (Some(_), Some(_)) | (None, None) => return Ok(Outcome::Nothing),
         };
         self.note(entry, severity, kind.objects(), &event, detail, None);
+        if self.level >= EVENT_ROLES
+            && kind.least_role() > Role::Viewer
+            && let Some(event) = self.events.back_mut()
+        {
+            Arc::make_mut(event).least_role = Some(kind.least_role());
+        }
         Ok(Outcome::Nothing)
     }
 }

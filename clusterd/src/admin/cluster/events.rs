@@ -1,11 +1,10 @@
 //! The event stream, and the explanations of `clusterctl why`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::replicated::state::EVENTS_MAX;
 use cluster_model::scheduling::{failback, failover, health};
-use cluster_model::{ClusterState, Event, Failback, Name, Object, Severity, counted};
+use cluster_model::{ClusterState, Event, Failback, Object, Severity, counted};
 use proto::admin::{
     Check, EventView, EventsRequest, MigrationState, MigrationView, WhyReply, WhyRequest,
 };
@@ -15,6 +14,7 @@ use tonic::Status;
 
 use crate::admin::error::invalid;
 use crate::admin::node_backend::observed_health;
+use crate::admin::pipeline::Recipient;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers, EXPIRY_CHECK, node_named};
 use crate::admin::views;
@@ -35,23 +35,11 @@ struct Filter {
     object: Option<Object>,
     severity: Severity,
     kind_prefix: String,
-    /// Limits the stream to VMs with one of these tags.
-    tags: Option<BTreeSet<Name>>,
 }
 
 impl Filter {
-    fn lets_through(&self, state: &ClusterState, event: &Event) -> bool {
-        let theirs = self.tags.as_ref().is_none_or(|tags| {
-            event.objects.iter().any(|object| match object {
-                Object::Vm(vm) => state
-                    .vms
-                    .get(vm)
-                    .is_some_and(|vm| !vm.spec.tags.is_disjoint(tags)),
-                _ => false,
-            })
-        });
-        theirs
-            && event.at_ms >= self.since_ms
+    fn lets_through(&self, event: &Event) -> bool {
+        event.at_ms >= self.since_ms
             && event.severity >= self.severity
             && event.kind.starts_with(&self.kind_prefix)
             && self
@@ -103,7 +91,6 @@ impl AdminService {
                 }
             },
             kind_prefix: request.kind_prefix,
-            tags: principal.narrowed_to().cloned(),
         };
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut seen = (request.after_index, request.after_sequence);
@@ -129,11 +116,11 @@ impl AdminService {
                 for event in state.events.range(sent..) {
                     everything = false;
                     seen = (event.index.0, event.sequence);
-                    if filter.lets_through(&state, event) {
-                        let view = views::event(&state, event);
-                        if sender.send_timeout(Ok(view), READER_TIMEOUT).await.is_err() {
-                            return;
-                        }
+                    if filter.lets_through(event)
+                        && let Some(view) = Recipient::new(&state, principal.who()).event(event)
+                        && sender.send_timeout(Ok(view), READER_TIMEOUT).await.is_err()
+                    {
+                        return;
                     }
                 }
                 if !request.follow {
@@ -182,8 +169,8 @@ impl AdminService {
             .chain(&state.events)
             .rev()
             .filter(|event| event.objects.contains(&object))
+            .filter_map(|event| Recipient::new(&state, principal.who()).event(event))
             .take(CHAIN_MAX)
-            .map(|event| views::event(&state, event))
             .collect();
         chain.reverse();
         reply.chain = chain;

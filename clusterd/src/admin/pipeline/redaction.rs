@@ -4,7 +4,8 @@
 //! preemption. They are worded in many places, and some are stored, so they are filtered here and not at their sources.
 //!
 //! The filter knows only the current names. A stored message can still name a VM that has since been deleted or renamed,
-//! and an ordinary word is replaced if another team's VM has that name.
+//! and an ordinary word is replaced if another team's VM has that name. Alerts and events carry their objects, so
+//! [`super::Recipient`] selects and words them instead.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +17,13 @@ use super::schema;
 
 /// Replaces the name of a VM. It is ASCII, as warnings must be.
 const PLACEHOLDER: &str = "[another VM]";
+/// Replaces a number of VMs.
+const SOME: &str = "some";
 
 /// Fields whose values are names of VMs. A list loses the elements that name a hidden VM in one of them.
-const VM_FIELDS: [&str; 8] = [
+const VM_FIELDS: [&str; 7] = [
     "vm",
     "vms",
-    "objects",
     "subject",
     "serves",
     "waiting",
@@ -29,8 +31,11 @@ const VM_FIELDS: [&str; 8] = [
     "returning",
 ];
 
-/// Messages that hold the caller's own data, which must arrive unchanged because clients write it back.
-const VERBATIM_MESSAGES: [&str; 8] = [
+/// Messages that hold the caller's own data, which must arrive unchanged because clients write it back, and those
+/// that are already worded for the caller.
+const VERBATIM_MESSAGES: [&str; 10] = [
+    "Alert",
+    "EventView",
     "SnapshotView",
     "BackupFilesSession",
     "BackupFilesListReply",
@@ -99,22 +104,16 @@ impl<'a> Redactor<'a> {
 
     /// Filters a sentence.
     pub(super) fn text(&self, text: &str) -> String {
-        let (mut filtered, mut rest) = (String::with_capacity(text.len()), text);
-        while let Some(start) = rest.find(is_in_word) {
-            let (before, from_word) = rest.split_at(start);
-            let end = from_word.find(|it| !is_in_word(it));
-            let (word, after) = from_word.split_at(end.unwrap_or(from_word.len()));
-            filtered.push_str(before);
-            filtered.push_str(if self.reveals_vm(word, after) {
-                PLACEHOLDER
-            } else if counts_vms(word, after) {
-                "some"
-            } else {
-                word
-            });
-            rest = after;
-        }
-        filtered + rest
+        replace_words(text, |word, after| {
+            let name = self.reveals_vm(word, after).then_some(PLACEHOLDER);
+            name.or_else(|| counts_vms(word, after).then_some(SOME))
+        })
+    }
+
+    pub(super) fn without_names(&self, text: &str) -> String {
+        replace_words(text, |word, after| {
+            self.reveals_vm(word, after).then_some(PLACEHOLDER)
+        })
     }
 
     /// Returns whether it changed the message.
@@ -138,14 +137,6 @@ impl<'a> Redactor<'a> {
                 let is_shorter = elements.len() < count;
                 let changes = elements.iter_mut().map(|it| self.value(field, it));
                 changes.fold(is_shorter, |any, is_changed| any | is_changed)
-            }
-            // The facts behind a decision are named freely, so a key or a single word can be a VM.
-            Value::Map(entries) if field == "inputs" => {
-                let count = entries.len();
-                entries.retain(|key, _| key.as_str().is_none_or(|key| !self.names_hidden_vm(key)));
-                let is_shorter = entries.len() < count;
-                let texts = entries.values_mut().filter_map(Value::as_string_mut);
-                texts.fold(is_shorter, |any, text| any | self.rewrite(text))
             }
             Value::String(name) if VM_FIELDS.contains(&field) && self.is_hidden_object(name) => {
                 PLACEHOLDER.clone_into(name);
@@ -171,22 +162,14 @@ impl<'a> Redactor<'a> {
             Value::String(name) => VM_FIELDS.contains(&field) && self.is_hidden_object(name),
             Value::Message(message) => {
                 let descriptor = message.descriptor();
-                let is_alert = descriptor.name() == "Alert";
                 !VERBATIM_MESSAGES.contains(&descriptor.name())
                     && message.fields().any(|(field, value)| match value {
-                        Value::String(text) if is_alert && field.name() == "text" => {
-                            self.names_hidden_vm(text)
-                        }
                         Value::String(_) => self.is_about_hidden_vm(field.name(), value),
                         _ => false,
                     })
             }
             _ => false,
         }
-    }
-
-    fn names_hidden_vm(&self, text: &str) -> bool {
-        self.text(text).contains(PLACEHOLDER)
     }
 
     fn is_hidden_object(&self, object: &str) -> bool {
@@ -224,6 +207,24 @@ impl<'a> Redactor<'a> {
                     || (self.who.narrowed_to()).is_some_and(|tags| tags.contains(&name))
             })
     }
+}
+
+pub(super) fn without_counts(text: &str) -> String {
+    replace_words(text, |word, after| counts_vms(word, after).then_some(SOME))
+}
+
+/// `replacement` receives each word and the text after it.
+fn replace_words(text: &str, replacement: impl Fn(&str, &str) -> Option<&'static str>) -> String {
+    let (mut filtered, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some(start) = rest.find(is_in_word) {
+        let (before, from_word) = rest.split_at(start);
+        let end = from_word.find(|it| !is_in_word(it));
+        let (word, after) = from_word.split_at(end.unwrap_or(from_word.len()));
+        filtered.push_str(before);
+        filtered.push_str(replacement(word, after).unwrap_or(word));
+        rest = after;
+    }
+    filtered + rest
 }
 
 fn is_in_word(character: char) -> bool {

@@ -1,5 +1,7 @@
 //! Tests the order of the request pipeline, its audit records and what it hides from callers with tags.
 
+mod audiences;
+
 use cluster_model::access::{AccessToken, Sha256};
 use futures::StreamExt;
 use proto::admin::{
@@ -87,6 +89,42 @@ impl Rig {
             Admin::vm_create(&api, local(request)).await.unwrap();
         }
         Rig { api, backend }
+    }
+
+    /// A rig at the newest level, in which another team has VMs with these names.
+    async fn with_decoys(decoys: &[&str]) -> Rig {
+        let rig = Rig::new().await;
+        for decoy in decoys {
+            let request = local(creation(decoy, &["hr"], ""));
+            Admin::vm_create(&rig.api, request).await.unwrap();
+        }
+        rig.edit(|state| state.level = cluster_model::LEVELS.newest);
+        rig
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut ClusterState)) {
+        self.backend
+            .state
+            .send_modify(|state| edit(Arc::make_mut(state)));
+    }
+
+    fn id(&self, vm: &str) -> VmId {
+        self.api.state().vm_named(&name(vm)).unwrap().id
+    }
+
+    /// Applies a command that must succeed.
+    fn apply(&self, command: Command) {
+        self.edit(|state| {
+            let index = LogIndex(state.applied.0 + 1);
+            let envelope = Envelope {
+                request: RequestId(index.to_string()),
+                actor: "test".into(),
+                at_ms: 0,
+                asked: None,
+                command,
+            };
+            state.apply(index, &envelope).into_result().unwrap();
+        });
     }
 
     /// Takes the audit records, as actor, token, method and object.
