@@ -214,6 +214,9 @@ pub(crate) const TEAMS: u32 = 4;
 /// The audit log has people, tokens and changed fields, and also refusals, consoles and downloads.
 pub const AUDIT_DETAILS: u32 = 4;
 
+/// Audit records have the ID of their object, and say what becomes of deleted files.
+pub const AUDIT_TARGETS: u32 = 5;
+
 /// An event can require a role.
 pub(crate) const EVENT_ROLES: u32 = 5;
 

@@ -9,6 +9,7 @@
 //! | `cpu_options` | CPU flags and baselines |
 //! | [`migration_networks`] | Networks that may carry migration traffic |
 //! | [`settings`] | Cluster-wide settings |
+//! | `object` | The subjects of events, alerts and audit records |
 //! | `audit` | Audit records |
 //! | `trust` | Certificate and token records |
 //! | [`event`] | Events and alerts |
@@ -30,6 +31,7 @@ pub mod event;
 pub mod level;
 pub mod limits;
 pub mod migration_networks;
+mod object;
 pub mod rejection;
 pub mod reply;
 pub(crate) mod rules;

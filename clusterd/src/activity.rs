@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::access::{ACTIVITY_REPORTS_MAX, Activity, ActivityReport, OWN_ENTRY_BYTES_MAX};
-use cluster_model::replicated::level::AUDIT_DETAILS;
+use cluster_model::replicated::level::{AUDIT_DETAILS, AUDIT_TARGETS};
 use cluster_model::{ClusterState, Command, RequestId};
 use host_util::lock::MutexExt;
 use tokio::sync::Notify;
@@ -64,6 +64,7 @@ impl ActivityQueue {
         if state.level < AUDIT_DETAILS {
             return;
         }
+        activity.target = activity.target.filter(|_| state.level >= AUDIT_TARGETS);
         // Each connection has another port, which would keep repeated requests apart.
         if let Ok(address) = activity.from.parse::<SocketAddr>() {
             activity.from = address.ip().to_string();
@@ -189,6 +190,20 @@ mod tests {
             method: "SignIn".into(),
             refused: "wrong password".into(),
             ..Activity::default()
+        }
+    }
+
+    #[test]
+    fn a_report_fits_the_level_of_the_cluster() {
+        for level in [AUDIT_DETAILS, AUDIT_TARGETS] {
+            let (queue, node) = (ActivityQueue::default(), cluster_model::FIRST_NODE);
+            let activity = Activity {
+                target: Some(cluster_model::Object::Node(node)),
+                ..Activity::default()
+            };
+            queue.record(&state(level), 1, activity);
+            let reports = queue.waiting.locked().take_batch();
+            assert_eq!(Command::ReportActivity { node, reports }.level(), level);
         }
     }
 

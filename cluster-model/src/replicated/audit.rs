@@ -13,6 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::LogIndex;
+use crate::replicated::object::Object;
 use crate::text::clip;
 
 /// The changes kept in the state; older ones are in the nodes' own logs.
@@ -51,6 +52,9 @@ pub struct AuditRecord {
     pub request: String,
     /// The object, such as `vm/web-1`; empty for the cluster itself.
     pub object: String,
+    /// The ID of the VM, node or volume that the request concerns, from level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<Object>,
     /// The rejection; empty on success. Show it with [`crate::worded`].
     pub refused: String,
     /// The person of the session, or the user of the token.
@@ -111,6 +115,9 @@ pub struct Activity {
     pub method: String,
     /// The object, such as `vm/web-1`; empty for the cluster itself.
     pub object: String,
+    /// The ID of the VM, node or volume that the request concerns, from level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<Object>,
     pub reason: String,
     /// The refusal; empty if the request was allowed.
     pub refused: String,
@@ -127,6 +134,7 @@ impl Activity {
             from: short(self.from),
             method: short(self.method),
             object: short(self.object),
+            target: self.target,
             reason: short(self.reason),
             refused: short(self.refused),
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId, VolumeId};
+use crate::ids::{LogIndex, Name, NodeId, VolumeId};
+pub use crate::replicated::object::Object;
 use crate::replicated::trust::Role;
 use crate::text::text;
 
@@ -19,18 +20,6 @@ const ADMIN_PARTS: [&str; 5] = [
     "alert mail",
     "trace export",
 ];
-
-/// The subject of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Object {
-    /// The cluster as a whole.
-    Cluster,
-    Node(NodeId),
-    Vm(VmId),
-    Volume(VolumeId),
-    Migration(MigrationId),
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use cluster_model::access::Activity;
 use cluster_model::trust::{self, Call, CallerIdentity, Sha256};
-use cluster_model::{ClusterState, DiskSpec, Name, Vm, VmId, VmSpec};
+use cluster_model::{ClusterState, DiskSpec, Name, Object, Vm, VmId, VmSpec};
 use prost::Message;
 use proto::token::{normalize_bearer, parse_bearer};
 use tonic::metadata::MetadataMap;
@@ -34,6 +34,8 @@ pub struct Principal {
     content: u64,
     /// The cluster's format level, on which the digest depends.
     level: u32,
+    /// The request's target as the client wrote it, and the object that the pipeline found for it.
+    target: Option<(String, Object)>,
     /// Whether the caller is this host's shutdown hook.
     pub(super) is_host_hook: bool,
     /// Goes back to the caller with the reply.
@@ -66,6 +68,7 @@ impl Principal {
             credential,
             content: 0,
             level: state.level,
+            target: None,
             warning: Arc::default(),
         })
     }
@@ -88,6 +91,7 @@ impl Principal {
             credential: None,
             content: 0,
             level: 0,
+            target: None,
             is_host_hook: false,
             warning: Arc::default(),
         }
@@ -106,6 +110,16 @@ impl Principal {
 
     pub(super) fn content(&self) -> u64 {
         self.content
+    }
+
+    pub(super) fn set_target(&mut self, text: &str, object: Object) {
+        self.target = Some((text.to_owned(), object));
+    }
+
+    /// Returns the object that `text` meant when the request was admitted, if it is the request's target.
+    pub(super) fn resolved(&self, text: &str) -> Option<Object> {
+        let (written, object) = self.target.as_ref()?;
+        (written == text).then_some(*object)
     }
 
     /// Identifies the caller in a request that is forwarded to another node.
@@ -151,6 +165,7 @@ impl Principal {
             from: self.from.clone(),
             method: self.call.to_string(),
             object: object.to_owned(),
+            target: self.target.as_ref().map(|(_, object)| *object),
             reason: String::new(),
             refused: refused.to_owned(),
         }

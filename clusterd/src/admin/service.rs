@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cluster_model::scheduling::admission;
 use cluster_model::{
-    AdmissionPolicy, ClusterState, Command, ConditionalCommand, Envelope, LogIndex, Node, Observed,
-    Outcome, Reply, RequestId, Volume, trust,
+    AdmissionPolicy, ClusterState, Command, ConditionalCommand, Envelope, LogIndex, Node, Object,
+    Observed, Outcome, Reply, RequestId, Volume, trust,
 };
 use futures::Stream;
 use proto::admin::admin_server::{Admin, AdminServer};
@@ -276,16 +276,32 @@ pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s 
         .ok_or_else(|| not_found(state, "node", name.as_str()))
 }
 
+/// Looks up an object of any kind. The request's target is not resolved again.
+pub(super) fn object_named(
+    principal: &Principal,
+    state: &ClusterState,
+    text: &str,
+) -> Result<Object, Status> {
+    principal
+        .resolved(text)
+        .map_or_else(|| views::parse_object(state, text), Ok)
+}
+
 /// Looks up a VM, and checks that the caller may access it.
+///
+/// The request's target is found by its ID, so a VM that has taken its name meanwhile never gets the request.
 pub(super) fn vm_named<'s>(
     principal: &Principal,
     state: &'s ClusterState,
     text: &str,
 ) -> Result<&'s cluster_model::Vm, Status> {
-    let text = text.strip_prefix("vm/").unwrap_or(text);
-    let vm = views::vm_named(state, text);
+    let name = text.strip_prefix("vm/").unwrap_or(text);
+    let vm = match principal.resolved(text) {
+        Some(Object::Vm(id)) => state.vms.get(&id),
+        _ => views::vm_named(state, name),
+    };
     principal.may_touch(vm)?;
-    vm.ok_or_else(|| not_found(state, "vm", text))
+    vm.ok_or_else(|| not_found(state, "vm", name))
 }
 
 pub(super) fn volume_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Volume, Status> {

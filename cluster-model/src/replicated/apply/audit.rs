@@ -1,5 +1,6 @@
 //! Writes the audit log: one record for each request of a client, applied or rejected, and the reports of the nodes.
 
+mod actions;
 mod description;
 mod subjects;
 #[cfg(test)]
@@ -12,13 +13,14 @@ use self::description::{Description, HIDDEN};
 use self::subjects::Subject;
 use super::trust::too_large;
 use super::{Applied, REASON_BYTES_MAX, clip};
-use crate::feature_levels::AUDIT_DETAILS;
+use crate::feature_levels::{AUDIT_DETAILS, AUDIT_TARGETS};
 use crate::ids::{LogIndex, NodeId, VmId};
 use crate::replicated::audit::{
     ACTIVITY_REPORTS_MAX, AUDIT_MAX, ActivityReport, AuditContext, AuditRecord,
 };
 use crate::replicated::command::remote::{Decision, RemoteCommand};
 use crate::replicated::command::{Command, Envelope, SignInCommand};
+use crate::replicated::event::Object;
 use crate::replicated::reply::{Outcome, Reply};
 use crate::replicated::state::ClusterState;
 
@@ -81,6 +83,9 @@ impl ClusterState {
             }
         }
         let subject = Subject::of(index, command);
+        if self.level >= AUDIT_TARGETS {
+            draft.record.target = self.audit_target(&subject, command);
+        }
         let before = self.describe(&subject);
         draft.before = Some((subject, before));
         Some(draft)
@@ -108,6 +113,7 @@ impl ClusterState {
         let mut draft = Draft::new(index, envelope, &asked, format!("vm/{}", self.vm_label(vm)));
         // Either cluster may propose the decision.
         draft.record.actor = short(&migration.actor);
+        draft.record.target = (self.level >= AUDIT_TARGETS).then_some(Object::Vm(vm));
         draft.before = Some((Subject::Vm(vm), Description::default()));
         Some(draft)
     }
@@ -172,6 +178,7 @@ impl ClusterState {
                     token: activity.token,
                 },
                 object: activity.object,
+                target: activity.target,
                 refused: activity.refused,
                 person: short(&report.person),
                 node: node.clone(),
@@ -223,6 +230,7 @@ fn is_repeated_by(earlier: &AuditRecord, later: &AuditRecord) -> bool {
         && earlier.person == later.person
         && earlier.asked == later.asked
         && earlier.object == later.object
+        && earlier.target == later.target
         && earlier.refused == later.refused
 }
 

@@ -105,7 +105,7 @@ levels! {
         Note { objects, severity, kind, detail, why } = FIRST,
     }
     struct ActivityReport = AUDIT_DETAILS { activity, person, at_ms, repeats }
-    struct Activity = AUDIT_DETAILS { actor, token, from, method, object, reason, refused }
+    struct Activity = AUDIT_DETAILS { actor, token, from, method, object, target = AUDIT_TARGETS, reason, refused }
     struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed, backings = FILE_RECORDS }
     enum VolumeChange {
         SetNodes { nodes } = FILE_RECORDS,

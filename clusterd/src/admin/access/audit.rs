@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use cluster_model::{AuditRecord, Trust, worded};
+use cluster_model::{AuditRecord, Object, Trust, worded};
 use prost::Message;
 use proto::admin::{AuditListReply, AuditListRequest, AuditView, FieldChange};
 use tonic::Status;
@@ -10,6 +10,7 @@ use tonic::Status;
 use crate::admin::error::invalid;
 use crate::admin::principal::Principal;
 use crate::admin::service::AdminService;
+use crate::admin::views;
 
 /// The most records in one reply.
 const ROWS_MAX: u32 = 4_096;
@@ -29,12 +30,21 @@ impl AdminService {
         _: &Principal,
         request: AuditListRequest,
     ) -> Result<AuditListReply, Status> {
-        list(&self.cluster_state()?.trust, &request)
+        let state = self.cluster_state()?;
+        let object = Some(request.object.to_lowercase()).filter(|it| !it.is_empty());
+        let target = object.and_then(|it| views::parse_object(&state, &it).ok());
+        list(&state.trust, &request, target)
     }
 }
 
 /// Returns the most recent matching records before the requested page, oldest first.
-fn list(trust: &Trust, request: &AuditListRequest) -> Result<AuditListReply, Status> {
+///
+/// `target` finds the records of an existing object under all its names. Only the recorded name finds a deleted one.
+fn list(
+    trust: &Trust,
+    request: &AuditListRequest,
+    target: Option<Object>,
+) -> Result<AuditListReply, Status> {
     if !["", CHANGE, ACCESS, REFUSAL].contains(&request.kind.as_str()) {
         return Err(invalid("kind: use change, access or refusal"));
     }
@@ -54,7 +64,8 @@ fn list(trust: &Trust, request: &AuditListRequest) -> Result<AuditListReply, Sta
     let mut matching: Vec<_> = records(trust)
         .filter(|(kind, it)| is(&request.kind, kind) && position(it) < end)
         .filter(|(_, it)| it.at_ms >= request.since_ms)
-        .filter(|(_, it)| is(&request.actor, &it.actor) && is_object(&it.object))
+        .filter(|(_, it)| is(&request.actor, &it.actor))
+        .filter(|(_, it)| is_object(&it.object) || (target.is_some() && it.target == target))
         .filter(|(_, it)| is(&request.token, &it.asked.token))
         .filter(|(_, it)| {
             person.is_empty() || person == it.person.to_lowercase() || person == it.actor
@@ -168,7 +179,7 @@ mod tests {
         let (mut request, mut pages) = (AuditListRequest::default(), Vec::new());
         change(&mut request);
         loop {
-            let reply = list(&trust(), &request).unwrap();
+            let reply = list(&trust(), &request, None).unwrap();
             let people: Vec<_> = reply.records.into_iter().map(|it| it.person).collect();
             pages.push(people.join(" "));
             if reply.next_page.is_empty() {
@@ -202,7 +213,7 @@ mod tests {
             audit: (1..=4_096).map(large).collect(),
             ..Trust::default()
         };
-        let reply = list(&trust, &AuditListRequest::default()).unwrap();
+        let reply = list(&trust, &AuditListRequest::default(), None).unwrap();
         assert!(reply.encoded_len() < 4 << 20 && !reply.next_page.is_empty());
     }
 }

@@ -297,6 +297,7 @@ impl SignInService {
             from: from.to_owned(),
             method: "SignIn".to_owned(),
             object: String::new(),
+            target: None,
             reason: way.to_owned(),
             refused: cause.to_owned(),
         });

@@ -16,7 +16,7 @@ use crate::admin::error::invalid;
 use crate::admin::node_backend::observed_health;
 use crate::admin::pipeline::Recipient;
 use crate::admin::principal::Principal;
-use crate::admin::service::{AdminService, Answers, EXPIRY_CHECK, node_named};
+use crate::admin::service::{AdminService, Answers, EXPIRY_CHECK, node_named, object_named};
 use crate::admin::views;
 
 /// The number of events buffered for a slow reader.
@@ -78,7 +78,7 @@ impl AdminService {
             since_ms: request.since_ms,
             object: match request.object.as_str() {
                 "" => None,
-                text => Some(views::parse_object(&state, text)?),
+                text => Some(object_named(principal, &state, text)?),
             },
             severity: match request.severity.as_str() {
                 "" | "info" => Severity::Info,
@@ -144,7 +144,7 @@ impl AdminService {
         request: WhyRequest,
     ) -> Result<WhyReply, Status> {
         let state = self.cluster_state()?;
-        let object = views::parse_object(&state, &request.object)?;
+        let object = object_named(principal, &state, &request.object)?;
         if principal.narrowed_to().is_some() {
             principal.may_touch(match object {
                 Object::Vm(vm) => state.vms.get(&vm),

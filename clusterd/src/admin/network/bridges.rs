@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_model::migration::support::ignored_options;
-use cluster_model::{ClusterState, Liveness, Network, NodeId, NodeRole, Vm};
+use cluster_model::{ClusterState, Liveness, Name, Network, NodeId, NodeRole, Vm};
 use proto::admin::DrainMove;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{BridgeFacts, HostFactsRequest};
 
 use crate::admin::service::{AdminService, node_named};
-use crate::admin::views::vm_named;
 use crate::check::State;
 use crate::check::bridges::{self, Required};
 
@@ -56,9 +55,9 @@ impl AdminService {
         let mut warnings = Vec::new();
         let mut ports: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for planned in moves {
-            if let (Some(vm), Ok(node)) =
-                (vm_named(state, &planned.vm), node_named(state, &planned.to))
-            {
+            let name = Name::new(planned.vm.as_str()).ok();
+            let vm = name.and_then(|name| state.vm_named(&name));
+            if let (Some(vm), Ok(node)) = (vm, node_named(state, &planned.to)) {
                 if planned.how == "live" {
                     let ignored = ignored_options(state, vm, node.id, &Default::default());
                     warnings.extend(ignored.iter().map(|text| format!("{}: {text}", vm.name)));

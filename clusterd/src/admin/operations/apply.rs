@@ -3,7 +3,7 @@
 use cluster_model::operations::{NewVm, Task};
 use cluster_model::replicated::level::OPERATIONS;
 use cluster_model::{
-    ClusterState, Command, Desired, Leftover, LogIndex, Name, Vm, VmChange, VolumeId,
+    ClusterState, Command, Desired, Leftover, LogIndex, Object, Vm, VmChange, VolumeId,
 };
 use proto::admin::{Bus, DiskGrowth, DiskSpec, VmApplyReply, VmApplyRequest, VmSpec, VmView};
 use tonic::{Code, Status};
@@ -198,13 +198,16 @@ impl OperationsService {
             parse_change(principal, request.change.clone())?,
             self.admin.cluster_state()?,
         );
-        let existing = views::vm_with_name_or_uuid(&state, &request.name);
+        let existing = match principal.resolved(&request.name) {
+            Some(Object::Vm(id)) => state.vms.get(&id),
+            _ => views::vm_with_name_or_uuid(&state, &request.name),
+        };
         let name = existing.map_or_else(|| name(&request.name), |vm| Ok(vm.name.clone()))?;
         if existing.is_some() {
             principal.may_touch(existing)?;
         }
         let mut reply = VmApplyReply {
-            before: self.view_of(&name).await?,
+            before: self.view_of(existing).await?,
             ..VmApplyReply::default()
         };
         if !request.dry_run && self.admin.answered(&change)?.is_some() {
@@ -306,7 +309,9 @@ impl OperationsService {
                 .and_then(|vm| crate::admin::vm::revision::check(vm, request.defined).err())
                 .unwrap_or(refusal)
         })?;
-        reply.after = match self.admin.state().vm_named(&name).map(|vm| vm.id) {
+        let latest = self.admin.state();
+        let created = latest.vm_named(&name).filter(|vm| principal.sees(vm));
+        reply.after = match existing.or(created).map(|vm| vm.id) {
             Some(vm) => self.admin.prepared_reply(vm).await?.vm,
             None => None,
         };
@@ -330,8 +335,8 @@ impl OperationsService {
         }
     }
 
-    async fn view_of(&self, name: &Name) -> Result<Option<VmView>, Status> {
-        match self.admin.state().vm_named(name) {
+    async fn view_of(&self, vm: Option<&Vm>) -> Result<Option<VmView>, Status> {
+        match vm {
             Some(vm) => Ok(self.admin.vm_reply(vm.id).await?.vm),
             None => Ok(None),
         }

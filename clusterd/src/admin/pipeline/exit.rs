@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster_model::{Call, MemberStatus, VmId};
+use cluster_model::{Call, ClusterState, MemberStatus, VmId};
 use futures::StreamExt;
 use prost::Message;
 use prost_reflect::{FieldDescriptor, Kind, MethodDescriptor};
@@ -10,9 +10,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::redaction::Redactor;
+use super::targets::Target;
 use crate::admin::error::has_code;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, Answers};
+use crate::admin::views;
 use crate::net::{Caller, Credential};
 
 /// An error travels in a header, where a byte can take three. Clients treat more than 16 KiB as a broken connection.
@@ -59,6 +61,14 @@ impl Exit {
             mentioned: BTreeSet::new(),
             unconfirmed_since_ms: None,
             is_forwarded,
+        }
+    }
+
+    /// Resolves the target, so that the scope check, the handler and the audit record all mean the same object.
+    pub(super) fn resolve(&mut self, state: &ClusterState, target: Target<'_>) {
+        if let Some((text, object)) = target.resolve(state) {
+            self.object = views::object_label(state, object);
+            self.principal.set_target(text, object);
         }
     }
 

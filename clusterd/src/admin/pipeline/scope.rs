@@ -10,7 +10,7 @@ use tonic::Status;
 use super::targets::Target;
 use crate::admin::operations::status::{parse_id, sees, unknown};
 use crate::admin::principal::{Principal, refuse};
-use crate::admin::service::{migration_named, request_id, vm_named};
+use crate::admin::service::{migration_named, object_named, request_id, vm_named};
 use crate::admin::views;
 
 /// Returns the VM to which the caller must keep access while a stream is open.
@@ -77,7 +77,7 @@ pub(super) fn check(
         Target::Transfer(id) if hides_operation(id) => principal.may_touch(None).map(|()| None),
         Target::Operation(_) | Target::Transfer(_) => Ok(None),
         Target::Object(text) => {
-            let vm = match views::parse_object(state, text) {
+            let vm = match object_named(principal, state, text) {
                 Ok(Object::Node(_) | Object::Volume(_) | Object::Cluster) => return Ok(None),
                 Ok(Object::Vm(vm)) => Some(vm),
                 Ok(Object::Migration(id)) => state.migrations.get(&id).map(|it| it.vm),

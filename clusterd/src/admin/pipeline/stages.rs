@@ -59,8 +59,15 @@ impl Authenticated {
     pub(super) fn check_role(self, target: Target<'_>) -> Result<Permitted, Status> {
         let Authenticated(mut progress) = self;
         progress.exit.object = target.label();
-        let exit = &progress.exit;
-        exit.principal.may_call().map_err(|it| exit.error(it))?;
+        let exit = &mut progress.exit;
+        if let Err(refusal) = exit.principal.may_call() {
+            // A caller without a token causes no lookup.
+            if exit.principal.who().role().is_some() {
+                let state = exit.service.state();
+                exit.resolve(&state, target);
+            }
+            return Err(exit.error(refusal));
+        }
         Ok(Permitted(progress))
     }
 }
@@ -80,7 +87,9 @@ impl Validated<'_> {
         // A read must see the tags that a quorum has confirmed.
         let confirmed = exit.service.unconfirmed(exit.call, &exit.principal, &head);
         exit.unconfirmed_since_ms = confirmed.await?;
-        let checked = scope::check(&exit.principal, exit.call, &exit.service.state(), target);
+        let state = exit.service.state();
+        exit.resolve(&state, target);
+        let checked = scope::check(&exit.principal, exit.call, &state, target);
         exit.vm = checked.map_err(|refusal| exit.refusal(refusal))?;
         Ok(Admitted {
             principal: exit.principal.clone(),
@@ -172,6 +181,7 @@ fn refused_token(
         from: caller.map(|it| it.from.clone()).unwrap_or_default(),
         method: call.to_string(),
         object: String::new(),
+        target: None,
         reason: String::new(),
         refused: refusal.message().to_owned(),
     }

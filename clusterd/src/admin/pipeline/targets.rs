@@ -1,7 +1,10 @@
 //! Says which object each request concerns, for the scope check and the audit log.
 
+use cluster_model::{ClusterState, Object};
 use prost::Message;
 use proto::admin::*;
+
+use crate::admin::views;
 
 /// The longest name of an object that is audited. The request has not been validated yet when its role is refused.
 const LABEL_BYTES_MAX: usize = 128;
@@ -34,7 +37,29 @@ pub(in crate::admin) enum Target<'r> {
     Object(&'r str),
 }
 
-impl Target<'_> {
+impl<'r> Target<'r> {
+    /// Finds an existing object that has several spellings, and returns it with the client's.
+    pub(super) fn resolve(self, state: &ClusterState) -> Option<(&'r str, Object)> {
+        let (text, vm) = match self {
+            Target::Vm(text) | Target::ChangedVm(text, _) | Target::VmFilter(text) => {
+                let name = text.strip_prefix("vm/").unwrap_or(text);
+                (text, views::vm_named(state, name)?)
+            }
+            Target::AppliedVm(text, _) => (text, views::vm_with_name_or_uuid(state, text)?),
+            Target::None
+            | Target::Object("")
+            | Target::Shared(..)
+            | Target::NewVm(..)
+            | Target::ImportedVm(..)
+            | Target::Migration(_)
+            | Target::Operation(_)
+            | Target::Transfer(_)
+            | Target::Backup(_) => return None,
+            Target::Object(text) => return Some((text, views::parse_object(state, text).ok()?)),
+        };
+        Some((text, Object::Vm(vm.id)))
+    }
+
     /// Formats the object for the audit log, or returns nothing if no object can have that name.
     pub(super) fn label(self) -> String {
         let (kind, name) = match self {
@@ -95,8 +120,9 @@ targets! {
     VmCloneRequest, VmBackupCreateRequest => |it| Target::ChangedVm(&it.vm, it.change.as_ref());
     VmSnapshotRequest, VmResizeRequest, VmPrepareRequest, VmExportRequest, VmWishRequest,
     VmBackupRequest, VmLoadRequest, VmConsoleInput, VmDisksInput => |it| Target::Vm(&it.name);
-    VmShutdownRequest, VmMoveDisksRequest, VmUnlinkRequest, VmBackupPruneRequest, TrashRestoreRequest
-        => |it| Target::Vm(&it.vm);
+    VmShutdownRequest, VmMoveDisksRequest, VmUnlinkRequest => |it| Target::Vm(&it.vm);
+    // The name belongs to backups or to a deleted VM.
+    VmBackupPruneRequest, TrashRestoreRequest => |it| Target::Shared("vm", &it.vm);
     VmMigrateRemoteRequest
         => |it| it.migration.as_ref().map_or(Target::None, |migration| migration.target());
     VmDiskListRequest, VmDiskSetRequest => |it| Target::Vm(&it.vm);

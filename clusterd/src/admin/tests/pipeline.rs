@@ -1,6 +1,7 @@
 //! Tests the order of the request pipeline, its audit records and what it hides from callers with tags.
 
 mod audiences;
+mod resolution;
 
 use cluster_model::access::{AccessToken, Sha256};
 use futures::StreamExt;

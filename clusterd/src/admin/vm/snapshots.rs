@@ -130,10 +130,11 @@ impl AdminService {
     async fn measure_snapshots(
         &self,
         principal: &Principal,
-        request: VmSnapshotRequest,
+        mut request: VmSnapshotRequest,
     ) -> Result<VmReply, Status> {
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?;
+        request.name = views::vm_reference(&state, vm.id);
         let me = self.backend.node().ok().and_then(|node| node.member());
         let reaches = |node: NodeId| {
             let mut volumes = vm.disks.iter().map(|disk| state.volumes.get(&disk.volume));

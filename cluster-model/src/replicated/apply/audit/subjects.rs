@@ -10,11 +10,12 @@ use crate::ids::{LogIndex, Name, NodeId, SnapshotId, VmId, VolumeId};
 use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{Command, SchedulingCommand, SignInCommand, TrashCommand};
+use crate::replicated::event::Object;
 use crate::replicated::settings::SETTINGS;
-use crate::replicated::state::operations::{ScheduleOptions, Task, TrashAction};
+use crate::replicated::state::operations::{ScheduleOptions, Task};
 use crate::replicated::state::remotes::Share;
 use crate::replicated::state::sign_in::{Directory, GroupGrant, OidcProvider, User};
-use crate::replicated::state::{Boot, CloudInit, ClusterState, PowerAction};
+use crate::replicated::state::{Boot, CloudInit, ClusterState};
 
 /// The object of a command, which need not exist before or after it.
 #[derive(Debug)]
@@ -199,69 +200,35 @@ impl ClusterState {
         description
     }
 
-    /// Adds the arguments of a command whose effect is no field of its object, or comes later.
-    pub(super) fn describe_action(&self, command: &Command, it: &mut Description) {
-        match command {
-            Command::Wish { wish, .. } => it.show("power_action", wish),
-            Command::SetDesired { forced, on, .. } => {
-                it.show("forced", forced);
-                it.show("node", on.map(|node| self.node_label(node)));
+    /// Returns the VM, node or volume in whose history a command belongs.
+    pub(super) fn audit_target(&self, subject: &Subject, command: &Command) -> Option<Object> {
+        let vm = match (subject, command) {
+            (Subject::Node(node), _) | (_, Command::HostOff { node, .. }) => {
+                return Some(Object::Node(*node));
             }
-            Command::QueueMigration { to, .. } => it.show("destination", self.node_label(*to)),
-            Command::LimitMigration {
-                bandwidth_max_bytes_s,
-                ..
-            } => it.show("bandwidth_max_bytes_s", bandwidth_max_bytes_s),
-            Command::Scheduling(SchedulingCommand::StartDrains { nodes, .. })
-                if nodes.len() > 1 =>
-            {
-                it.show("nodes", self.names_of_nodes(nodes));
+            (Subject::Volume(volume), _) | (_, Command::LeaveFile { volume, .. }) => {
+                return Some(Object::Volume(*volume));
             }
-            Command::Remote(command) => match &**command {
-                RemoteCommand::Export { target, .. } | RemoteCommand::Drain { target, .. } => {
-                    it.show("destination", self.remotes.label(&target.cluster));
-                }
-                RemoteCommand::Resolve { keep, .. } => {
-                    it.show("decision", if *keep { "keep" } else { "release" });
-                }
-                _ => {}
+            (Subject::Vm(vm), _)
+            | (_, Command::QueueMigration { vm, .. } | Command::Prepare { vm, .. })
+            | (_, Command::Scheduling(SchedulingCommand::Admit { vm })) => *vm,
+            (_, Command::AbortMigration { migration, .. })
+            | (_, Command::LimitMigration { migration, .. }) => self.migrations.get(migration)?.vm,
+            (_, Command::Operation(command)) => match &**command {
+                OperationCommand::Start { task, .. } => task.vm()?,
+                OperationCommand::Cancel { id } => self.operations.records.get(id)?.task.vm()?,
+                _ => return None,
             },
-            Command::Operation(command) => {
-                if let OperationCommand::Start { task, .. } = &**command {
-                    self.describe_task(task, it);
-                }
-            }
-            _ => {}
-        }
+            (_, Command::Remote(command)) => match &**command {
+                RemoteCommand::Export { vm, .. } | RemoteCommand::AcquireVm { vm, .. } => *vm,
+                _ => return None,
+            },
+            _ => return None,
+        };
+        Some(Object::Vm(vm))
     }
 
-    fn describe_task(&self, task: &Task, it: &mut Description) {
-        match task {
-            Task::Shutdown { .. } => it.show("power_action", PowerAction::Shutdown),
-            Task::Clone { target, .. } => it.show("clone", &target.name),
-            Task::CreateImage { source, .. } => {
-                it.show("url", source.shown_url());
-                it.show("vm", task.vm().map(|vm| self.vm_label(vm)));
-            }
-            Task::Restore { backup, .. } | Task::DeleteBackup { backup, .. } => {
-                it.show("backup", backup);
-                if task.vm().is_some() {
-                    it.show("in_place", true);
-                }
-            }
-            Task::BackupTrash { action, .. } => match action {
-                TrashAction::Undelete(backup) => it.show("backup", backup),
-                TrashAction::Purge(backups) => it.show("backups", backups),
-                TrashAction::Expire => {}
-            },
-            Task::MoveDisks { to, .. } | Task::Backup { to: Some(to), .. } => {
-                it.show("destination", self.volume_label(*to));
-            }
-            _ => {}
-        }
-    }
-
-    fn names_of_nodes(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+    pub(super) fn names_of_nodes(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         nodes.iter().map(|node| self.node_label(*node)).collect()
     }
 

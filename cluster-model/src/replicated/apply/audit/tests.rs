@@ -7,7 +7,7 @@ use super::*;
 use crate::access::{Bearer, CallerIdentity};
 use crate::ids::RequestId;
 use crate::replicated::audit::Activity;
-use crate::replicated::command::NewSession;
+use crate::replicated::command::{NewSession, TrashCommand};
 use crate::replicated::state::sign_in::{Grant, PasswordHash, Realm, Session, User};
 use crate::replicated::state::{CloudInit, Desired, NodeRole, PowerAction, VmChange};
 use crate::replicated::trust::Role;
@@ -138,6 +138,33 @@ fn a_record_has_the_old_and_new_values() {
     };
     assert_eq!(changes(&mut world, network(None)), ["bridge:>br0"]);
     assert_eq!(changes(&mut world, network(Some(7))), ["vlan:>7"]);
+}
+
+#[test]
+fn a_purge_is_recorded_with_its_vm_from_level_5() {
+    for (level, is_described) in [(AUDIT_DETAILS, false), (AUDIT_TARGETS, true)] {
+        let mut world = World::new(1, 1_024);
+        world.state.level = level;
+        let vm = world.create_stopped("web", disk("web"));
+        let record = request(&mut world, "", Command::Trash(TrashCommand::PurgeVm { vm }));
+        let has_purge = record.changes.iter().any(|it| it.field == "purge");
+        assert_eq!(has_purge, is_described, "{record:?}");
+        assert_eq!(record.target, is_described.then_some(Object::Vm(vm)));
+    }
+}
+
+#[test]
+fn emptying_the_trash_names_the_file() {
+    let world = World::new(1, 1_024);
+    let command = Command::Trash(TrashCommand::Empty {
+        volume: world.volume(),
+        through: world.state.applied,
+        path: Some("web.raw".into()),
+    });
+    let mut after = Description::default();
+    world.state.describe_action(&command, &mut after);
+    let (changes, _) = Description::default().changes_to(&after);
+    assert_eq!(changes[0].new, "web.raw");
 }
 
 #[test]
