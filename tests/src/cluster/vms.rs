@@ -14,6 +14,9 @@ use vmm::builtin::devices::selfcheck::witness;
 
 use super::TestCluster;
 
+/// Words from alerts, events and errors that are also valid names.
+const DECOY_WORDS: [&str; 6] = ["a", "backup", "cluster", "failed", "node", "vm"];
+
 /// A VM that runs the self-checking guest.
 #[derive(Clone, Debug)]
 pub struct TestVm {
@@ -117,6 +120,33 @@ impl TestCluster {
         self.wait_running(&machine.name).await?;
         self.wait_progress(&machine.name).await?;
         self.vm(&machine.name).await
+    }
+
+    /// Gives another team stopped VMs that are named after common words, and after the ID and UUID of every VM.
+    pub async fn add_decoys(&self) -> anyhow::Result<()> {
+        let mut api = self.api().await?;
+        let mut names = Vec::from(DECOY_WORDS.map(String::from));
+        let listed = api.api.vm_list(VmListRequest::default()).await?;
+        for vm in listed.into_inner().vms {
+            names.push(format!("vm-{}", vm.id));
+            names.extend(vm.spec.and_then(|spec| spec.uuid));
+        }
+        let spec = json!({
+            "vcpus": 1,
+            "memory_mib": 32,
+            "boot": { "self-check": { "working_set_mib": 1 } },
+            "tags": ["decoy"],
+        });
+        for name in names {
+            let request = VmCreateRequest {
+                change: Some(change(None, "test")),
+                name,
+                spec: Some(serde_json::from_value(spec.clone())?),
+                start: false,
+            };
+            api.api.vm_create(request).await?;
+        }
+        Ok(())
     }
 
     pub async fn vm(&self, name: &str) -> anyhow::Result<VmView> {

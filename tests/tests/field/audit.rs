@@ -10,7 +10,7 @@ use super::followers;
 use super::operations::{json as query, text};
 
 /// Waits for the newest record of a call that passes the filter.
-async fn record(cluster: &TestCluster, filter: &str, method: &str) -> anyhow::Result<Value> {
+pub async fn record(cluster: &TestCluster, filter: &str, method: &str) -> anyhow::Result<Value> {
     let what = format!("an audit record of {method}");
     let found = wait_until(&what, async || {
         let records = query(cluster, &format!("audit {filter}")).await?;
@@ -37,6 +37,7 @@ async fn changes_refusals_and_downloads_are_audited() -> anyhow::Result<()> {
     ctl(&ann, "vm create web --memory 64 --no-start")
         .await?
         .ended(0)?;
+    cluster.add_decoys().await?;
     ctl(&ann, "vm set web --priority 900").await?.ended(0)?;
     let records = query(&cluster, "audit --person ann --object vm/web").await?;
     let change = (records.as_array().and_then(|it| it.last())).context("a record")?;

@@ -106,6 +106,7 @@ async fn scenario(setup: Setup, volume: &str, class: &str) -> anyhow::Result<()>
     cluster
         .does(&format!("{create} --memory {VM_MIB} --disk {disk}"))
         .await?;
+    cluster.add_decoys().await?;
     cluster.does("vm start db --on n1").await?;
     let mut ledger = Ledger::open(&cluster, "db").await?;
 

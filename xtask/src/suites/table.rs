@@ -92,6 +92,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::trash",
         "!tests/tests/field::uplinks",
         "!tests/tests/field::usage_history",
+        "!tests/tests/field::vm_ids::alerts_and_history_follow_a_vm_among_decoys",
         "!tests/tests/field::volume_records",
         "!tests/tests/field::watchdogs",
         "!vmm/tests/monitor::linux",
