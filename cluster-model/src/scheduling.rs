@@ -6,7 +6,7 @@
 //! | What the cluster has | [`observed`], [`demand`], [`history`], [`fleet`] |
 //! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
 //! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `shutdown`, `repair`, [`ladder`], [`balance`] |
-//! | Control | [`controller`], [`backoff`], `damper`, [`decision`] |
+//! | Control | [`controller`], [`backoff`], `damper`, `fairness`, [`decision`] |
 
 pub mod admission;
 pub mod backoff;
@@ -20,6 +20,7 @@ pub mod description;
 pub mod drain;
 pub mod failback;
 pub mod failover;
+pub(crate) mod fairness;
 pub mod fleet;
 pub mod forecast;
 pub mod health;

@@ -7,7 +7,10 @@ use std::cmp::Reverse;
 
 use crate::ids::{MigrationId, Token};
 use crate::replicated::rejection::Rejection;
-use crate::replicated::state::{ClusterState, Desired, Liveness, Migration, MigrationState, Vm};
+use crate::replicated::state::{
+    ClusterState, Desired, Liveness, Migration, MigrationCause, MigrationState, Vm,
+};
+use crate::scheduling::fairness::TeamSlots;
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::moves::isolation_obstacle;
 use crate::scheduling::placement::{compatible, may_arrive_in};
@@ -44,13 +47,15 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
     queued.sort_by_key(|(migration, vm)| (Reverse(vm.map(|vm| vm.spec.priority)), migration.id));
     let mut fleet = Fleet::new(state, observed, Count::Active);
     let mut steps = Vec::new();
+    let mut shares = Shares::new(state);
     for (migration, vm) in queued {
         let verdict = match vm {
             Some(vm) => judge(&fleet, migration, vm),
             None => Verdict::Never("the VM was deleted".into()),
         };
         match (verdict, vm) {
-            (Verdict::Now, Some(vm)) => {
+            (Verdict::Now, Some(vm)) if shares.has_room(state, migration, vm) => {
+                shares.take(migration, vm);
                 fleet.promise_migration(vm, migration);
                 steps.push(Next::Start {
                     migration: migration.id,
@@ -65,6 +70,42 @@ pub fn next(state: &ClusterState, observed: &Observed) -> Vec<Next> {
         }
     }
     steps
+}
+
+/// The slots that the requested migrations of teams' VMs hold. Drains and other plans may use all slots.
+struct Shares<'s> {
+    outgoing: TeamSlots<'s>,
+    incoming: TeamSlots<'s>,
+}
+
+impl<'s> Shares<'s> {
+    fn new(state: &'s ClusterState) -> Shares<'s> {
+        let mut shares = Shares {
+            outgoing: TeamSlots::new(state),
+            incoming: TeamSlots::new(state),
+        };
+        for migration in state.migrations.values().filter(|it| it.is_active()) {
+            if let Some(vm) = state.vms.get(&migration.vm) {
+                shares.take(migration, vm);
+            }
+        }
+        shares
+    }
+
+    fn has_room(&self, state: &ClusterState, migration: &Migration, vm: &Vm) -> bool {
+        let (from, to, tags) = (migration.from, migration.to, &vm.spec.tags);
+        let slots = |node, out| state.migrations_max(node, out) as usize;
+        migration.cause != MigrationCause::Asked
+            || (self.outgoing.has_room(from, tags, slots(from, true))
+                && self.incoming.has_room(to, tags, slots(to, false)))
+    }
+
+    fn take(&mut self, migration: &Migration, vm: &Vm) {
+        if migration.cause == MigrationCause::Asked {
+            self.outgoing.take(migration.from, &vm.spec.tags);
+            self.incoming.take(migration.to, &vm.spec.tags);
+        }
+    }
 }
 
 enum Verdict {

@@ -10,6 +10,7 @@ use super::{
 use crate::ids::{LogIndex, NodeId, NodeRole, OperationId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::state::{ClusterState, Desired, Liveness, Node, Snapshot, SnapshotKind, Vm};
+use crate::scheduling::fairness::{TeamSlots, Teams};
 use crate::scheduling::fleet::Observed;
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.
@@ -69,6 +70,7 @@ impl Controller {
             observed,
             copies: BTreeMap::new(),
             fills: BTreeMap::new(),
+            shares: TeamSlots::new(state),
         };
         for operation in state.open_operations().filter(|it| !it.task.needs_client()) {
             if let Some(runner) = operation.runner {
@@ -78,6 +80,9 @@ impl Controller {
                     &mut look.copies
                 };
                 *counts.entry(runner).or_default() += 1;
+                if !fills::is_fill(operation) && operation.schedule.is_none() {
+                    look.shares.take(runner, &operation.tags);
+                }
             }
         }
         let mut commands = scheduled(state, wall_ms);
@@ -174,7 +179,7 @@ fn stalled(operation: &Operation, waits: &str) -> OperationCommand {
     }
 }
 
-/// Returns the scheduled backups to start, the longest waiting first.
+/// Returns the scheduled backups to start, the longest waiting of each team first.
 fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
     let mut due = Vec::new();
     for (name, schedule) in &state.operations.schedules {
@@ -193,8 +198,10 @@ fn scheduled(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
         }
     }
     due.sort();
-    let running = state.open_operations().filter(|it| it.schedule.is_some());
-    let room = SCHEDULED_MAX.saturating_sub(running.count());
+    let running = || state.open_operations().filter(|it| it.schedule.is_some());
+    let due = due.into_iter().map(|it| (&state.vms[&it.1].spec.tags, it));
+    let due = Teams::new(state).take_turns(running().map(|it| &it.tags), due);
+    let room = SCHEDULED_MAX.saturating_sub(running().count());
     let room = room.min(OPEN_MAX.saturating_sub(state.open_operations().count()));
     let open = state
         .open_operations()
@@ -226,6 +233,8 @@ struct ControlPass<'s> {
     copies: BTreeMap<NodeId, usize>,
     /// The same for fills, which would otherwise delay backups.
     fills: BTreeMap<NodeId, usize>,
+    /// The copies that no schedule has started.
+    shares: TeamSlots<'s>,
 }
 
 impl ControlPass<'_> {
@@ -351,7 +360,15 @@ impl ControlPass<'_> {
         }
         let is_copy = operation.is_open() && !operation.task.needs_client();
         let copies = |node: &Node| self.copies.get(&node.id).copied().unwrap_or(0);
-        let has_room = |node: &&Node| !is_copy || copies(node) < COPIES_PER_NODE_MAX;
+        let is_requested = is_copy && operation.schedule.is_none();
+        let has_share = |node| {
+            self.shares
+                .has_room(node, &operation.tags, COPIES_PER_NODE_MAX)
+        };
+        let has_room = |node: &&Node| {
+            (!is_copy || copies(node) < COPIES_PER_NODE_MAX)
+                && (!is_requested || has_share(node.id))
+        };
         let owner = state
             .vm_of_operation(operation)
             .and_then(|vm| vm.ownership.owner);
@@ -378,6 +395,9 @@ impl ControlPass<'_> {
             return Next::Turn;
         };
         *self.copies.entry(node.id).or_default() += usize::from(is_copy);
+        if is_requested {
+            self.shares.take(node.id, &operation.tags);
+        }
         Next::Do(OperationCommand::Assign {
             id: operation.id,
             after: operation.attempt,

@@ -82,7 +82,7 @@ pub(crate) fn next(
     );
     let mut notes = Notes::new(state);
     let mut starts = 0;
-    for vm in &waiting {
+    for vm in pacing.queue(&waiting) {
         let Some(&at) = hosts.get(&vm.id).filter(|_| starts < STARTS_MAX) else {
             continue;
         };

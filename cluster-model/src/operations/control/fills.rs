@@ -4,6 +4,7 @@ use super::{ControlPass, Next, failed};
 use crate::operations::{Ending, OPEN_MAX, Operation, OperationCommand, Task};
 use crate::replicated::rules::preparation::PreparationStatus;
 use crate::replicated::state::{ClusterState, Desired, Key, Vm};
+use crate::scheduling::fairness::Teams;
 use crate::text::worded;
 
 /// Fills that are open at a time. The rest of the table stays free for the operations that users start.
@@ -21,12 +22,15 @@ pub(super) fn is_fill(operation: &Operation) -> bool {
 
 /// Returns the fills to start.
 pub(super) fn due(state: &ClusterState) -> Vec<OperationCommand> {
-    let fills = state.open_operations().filter(|it| is_fill(it)).count();
+    let fills = || state.open_operations().filter(|it| is_fill(it));
     let room = OPEN_MAX.saturating_sub(state.open_operations().count());
     let vms = state.vms.with(Key::Unfilled);
     let running = vms.filter(|vm| vm.ownership.owner.is_some() && vm.ownership.activated);
     let due = running.filter(|vm| state.fill_of(vm.id).is_none());
-    let due = due.take(room.min(FILLS_MAX.saturating_sub(fills)));
+    let due = due.map(|vm| (&vm.spec.tags, vm));
+    let due = Teams::new(state).take_turns(fills().map(|it| &it.tags), due);
+    let room = room.min(FILLS_MAX.saturating_sub(fills().count()));
+    let due = due.into_iter().take(room);
     due.map(|vm| OperationCommand::BeginFill { vm: vm.id })
         .collect()
 }

@@ -1,18 +1,23 @@
 //! Delays starts that have a place: for the start order, and to limit how many VMs boot on a node at once.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::feature_levels::SCHEDULER;
-use crate::ids::NodeId;
-use crate::replicated::state::{BootTimes, ClusterState, Readiness, Vm};
+use crate::ids::{Name, NodeId};
+use crate::replicated::state::{BootTimes, ClusterState, DEFAULT_PRIORITY, Readiness, Vm};
+use crate::scheduling::fairness::Teams;
 use crate::scheduling::fleet::Observed;
 
 /// A start gives up its slot after this long, so that one that waits for storage or a fence does not block the others.
 const SLOT_MS_MAX: u64 = 10_000;
 
 pub(super) struct Pacing<'s> {
-    /// The first VM in the start order that is not ready yet.
-    first: Option<&'s Vm>,
+    /// For the VMs of each set of teams, the first in the start order that is not ready yet.
+    first: BTreeMap<BTreeSet<&'s Name>, &'s Vm>,
+    teams: Teams<'s>,
+    /// The tags of the VMs that hold a slot.
+    active: Vec<&'s BTreeSet<Name>>,
     starting: BTreeMap<NodeId, u32>,
     starts_max: u32,
     observed: &'s Observed,
@@ -29,13 +34,14 @@ impl<'s> Pacing<'s> {
         let boots: Vec<(&Vm, &BootTimes)> = boots
             .filter_map(|(vm, times)| Some((state.vms.get(vm)?, times)))
             .collect();
-        let mut starting = BTreeMap::new();
-        for (vm, times) in &boots {
+        let (mut starting, mut active) = (BTreeMap::new(), Vec::new());
+        for &(vm, times) in &boots {
             if let Some(node) = vm.ownership.owner
                 && times.running_at_ms.is_none()
                 && observed.elapsed_ms(times.placed_at_ms) < SLOT_MS_MAX
             {
                 *starting.entry(node).or_default() += 1;
+                active.push(&vm.spec.tags);
             }
         }
         // A monitor that is still starting keeps its slot, however long it takes.
@@ -54,9 +60,19 @@ impl<'s> Pacing<'s> {
         };
         let ordered = unready
             .chain(planned.filter(|vm| !is_late(vm)))
-            .filter(|vm| vm.spec.scheduling.start_order > 0);
+            .filter(|vm| order(vm) > 0);
+        let teams = Teams::new(state);
+        let mut first: BTreeMap<_, &Vm> = BTreeMap::new();
+        for vm in ordered {
+            let known = first.entry(teams.of(&vm.spec.tags)).or_insert(vm);
+            if (order(vm), vm.id) < (order(known), known.id) {
+                *known = vm;
+            }
+        }
         Pacing {
-            first: ordered.min_by_key(|vm| (vm.spec.scheduling.start_order, vm.id)),
+            first,
+            teams,
+            active,
             observed,
             starting,
             starts_max: if state.level >= SCHEDULER {
@@ -67,10 +83,22 @@ impl<'s> Pacing<'s> {
         }
     }
 
-    /// A VM that has to be ready before this one starts.
+    /// Orders the waiting VMs for the slots. Teams choose their own priorities up to the default, so there they take turns.
+    pub(super) fn queue(&self, waiting: &[&'s Vm]) -> Vec<&'s Vm> {
+        let waiting = waiting.iter().map(|&vm| (&vm.spec.tags, vm));
+        let mut queue = self.teams.take_turns(self.active.iter().copied(), waiting);
+        queue.sort_by_key(|vm| Reverse(vm.spec.priority.max(DEFAULT_PRIORITY)));
+        queue
+    }
+
+    /// A VM that has to be ready before this one starts. Every team that can change that VM can also change this one.
     pub(super) fn predecessor(&self, vm: &Vm) -> Option<&'s Vm> {
-        let order = |vm: &Vm| vm.spec.scheduling.start_order;
-        self.first.filter(|first| order(first) < order(vm))
+        let own = self.teams.of(&vm.spec.tags);
+        let earlier = self
+            .first
+            .iter()
+            .filter(|(teams, first)| order(first) < order(vm) && teams.is_subset(&own));
+        earlier.map(|(_, first)| *first).next()
     }
 
     pub(super) fn take_slot(&mut self, node: NodeId) -> bool {
@@ -82,6 +110,10 @@ impl<'s> Pacing<'s> {
         *starting += u32::from(is_free);
         is_free
     }
+}
+
+fn order(vm: &Vm) -> u16 {
+    vm.spec.scheduling.start_order
 }
 
 fn is_ready(vm: &Vm, times: &BootTimes, observed: &Observed) -> bool {

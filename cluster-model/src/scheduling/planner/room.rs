@@ -89,7 +89,7 @@ pub(super) struct DisplacementPlanner {
     taken: BTreeSet<VmId>,
     /// Hosts whose free capacity in the plan is not all free yet.
     vacated: BTreeSet<usize>,
-    /// The tags that identify teams.
+    /// The tags of teams, and those that have a quota.
     teams: BTreeSet<Name>,
     budget: Budget,
 }
@@ -100,7 +100,9 @@ impl DisplacementPlanner {
             mobility: Mobility::new(fleet.state, fleet.observed),
             taken: requested,
             vacated: BTreeSet::new(),
-            teams: fleet.state.team_tags().into_iter().cloned().collect(),
+            teams: (fleet.state.quotas.keys().chain(fleet.state.team_tags()))
+                .cloned()
+                .collect(),
             budget: Budget::of_searches(2),
         }
     }
