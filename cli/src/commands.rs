@@ -25,6 +25,7 @@ pub(crate) mod quota;
 pub mod remote;
 pub mod rule;
 pub(crate) mod sign_in;
+pub(crate) mod team;
 pub mod token;
 pub mod ui;
 pub(crate) mod user;

@@ -15,7 +15,7 @@ use crate::action::{Action, Handler};
 use crate::commands::{
     audit, backup, balance, capacity, cluster, context, cpu, dev, events, ha, history, image,
     lease, login, mail, migration, network, node, operation, plan, quota, remote, rule, sign_in,
-    token, ui, user, vm, volume, why,
+    team, token, ui, user, vm, volume, why,
 };
 use crate::demo;
 use crate::invocation::Context;
@@ -114,6 +114,7 @@ fn rows() -> Vec<Row> {
         group("token", token::run, "Manage access tokens"),
         command("token sessions", async |c: &Context, ()| token::sessions(c).await,
             "List the sessions of people who have signed in. `token revoke` ends one"),
+        group("team", team::run, "Choose the networks, VLANs and volumes that each team may use"),
         group("quota", quota::run, "Limit the resources of each team's VMs"),
         group("context", context::run, "Manage saved cluster connections"),
 

@@ -211,6 +211,9 @@ pub const SIGN_IN: u32 = 4;
 /// Tags can have quotas, and user data can be hidden from viewers.
 pub(crate) const TEAMS: u32 = 4;
 
+/// Teams have lists of networks, VLANs and volumes, and a share of each bounded table.
+pub(crate) const TEAM_ISOLATION: u32 = 5;
+
 /// The audit log has people, tokens and changed fields, and also refusals, consoles and downloads.
 pub const AUDIT_DETAILS: u32 = 4;
 

@@ -118,6 +118,7 @@ def test_a_token_with_tags_reaches_its_own_vm_but_not_the_cluster(
     cluster: Cluster, admin: Rest, routes: list[Route], role: str
 ) -> None:
     client = cluster.rest(token=admin.create_token(role, tags=["shop"])["token"])
+    admin.call("PUT", "/v1/teams/shop", {"volumes": [VOLUME]})
     own = create_vm_with_history(admin, role, "shop")
     actual, expected = {}, {}
     for number, route in enumerate(routes):

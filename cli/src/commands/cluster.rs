@@ -122,7 +122,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 /// Refuses settings that an older node would silently ignore.
 async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
-    const RECENT: [&str; 9] = [
+    const RECENT: [&str; 10] = [
         "memory_overcommit_percent",
         "storage_leases",
         "isolation_response",
@@ -131,6 +131,7 @@ async fn require_known(connection: &mut Connection, names: &[String]) -> Result<
         "cluster_fallbacks",
         "uplink_wait_s",
         "hide_user_data",
+        "restrict_teams",
         "trusted_proxies",
     ];
     let recent = || names.iter().filter(|name| RECENT.contains(&name.as_str()));

@@ -12,7 +12,7 @@ const TASKS: [(&str, &str, &str); 6] = [
     ("Manage the cluster", "status cluster node volume network remote", "drain cordon uncordon"),
     ("Place and protect VMs", "ha rule balance capacity", "cpu plan"),
     ("Monitor and troubleshoot", "events why explain history audit mail", "lease"),
-    ("Control access", "user token auth", "quota"),
+    ("Control access", "user token auth", "team quota"),
 ];
 
 /// The global options that `-h` shows.

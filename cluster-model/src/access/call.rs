@@ -222,6 +222,8 @@ calls! {
 
     QuotaSet:        Admin,    Cluster, Changes;
     QuotaList:       Viewer,   Look,    Reads;
+    TeamSet:         Admin,    Cluster, Changes;
+    TeamList:        Viewer,   Look,    Reads;
 
     RuleSet:         Operator, Cluster, Changes;
     RuleList:        Viewer,   Look,    Reads;

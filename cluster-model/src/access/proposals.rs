@@ -196,6 +196,13 @@ impl ClusterState {
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }
         .map_err(ProposalDenied::Denied)?;
+        if self.check_team_request(who, command).is_err() {
+            let (who, needs) = (
+                who.to_string(),
+                super::Needs::Unnarrowed(bearer.tags.clone()),
+            );
+            return Err(ProposalDenied::Denied(Denied { who, call, needs }));
+        }
         if envelope.actor != bearer.user.as_str() {
             return Err(ProposalDenied::OtherActor {
                 node: node.name.clone(),
@@ -362,6 +369,7 @@ impl ClusterState {
             | Command::SetRule { .. }
             | Command::SetMail { .. }
             | Command::SetQuota { .. }
+            | Command::SetTeam { .. }
             | Command::Conditional(_)
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
@@ -454,6 +462,7 @@ impl ClusterState {
             | Command::SetRule { .. }
             | Command::SetMail { .. }
             | Command::SetQuota { .. }
+            | Command::SetTeam { .. }
             | Command::Conditional(_)
             | Command::SetNetwork { .. }
             | Command::FoundTrust { .. }
@@ -593,6 +602,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Conditional(command) => call_of(&command.unconditional()),
         Command::SetMail { .. } => Some(Call::MailSet),
         Command::SetQuota { .. } => Some(Call::QuotaSet),
+        Command::SetTeam { .. } => Some(Call::TeamSet),
         Command::CreateJoinToken { .. } => Some(Call::NodeAdd),
         Command::RevokeJoinToken { .. } => Some(Call::JoinTokenRevoke),
         Command::CreateAccessToken { .. } => Some(Call::TokenCreate),

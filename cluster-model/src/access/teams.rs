@@ -1,8 +1,10 @@
-//! Decides which tags and priority a caller that is limited to tags may give a VM, and who may read a VM's secrets.
+//! Decides what a caller that is limited to tags may give a VM, and who may read a VM's secrets.
 //!
 //! `apply` enforces the quotas of a VM's tags, but does not know the caller. These rules keep a caller from avoiding a
 //! quota through its choice of tags, and from affecting the VMs of other teams.
 
+mod fields;
+mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +15,7 @@ use crate::ids::Name;
 use crate::replicated::state::{ClusterState, DEFAULT_PRIORITY, Quota, VmSpec};
 use crate::replicated::trust::Role;
 
-/// The reason that a caller that is limited to tags may not use a specification.
+/// The reason that a caller that is limited to tags may not make a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TeamRefusal {
@@ -27,10 +29,34 @@ pub enum TeamRefusal {
     Priority { priority: u16, max: u16 },
     #[error("it may use CPU weights up to {max}, not {weight}; ask an admin to raise the weight")]
     CpuWeight { weight: u32, max: u32 },
+    #[error("it cannot set {option}, which can affect other teams; ask an admin to set it")]
+    Reserved { option: &'static str },
+    #[error("it cannot raise or remove the limits of {device}; ask an admin to change them")]
+    Limit { device: String },
+    #[error(
+        "it cannot use the network or bridge {network}; choose a network from `clusterctl team list`, or ask an admin to allow one"
+    )]
+    Network { network: String },
+    #[error(
+        "it cannot use VLAN {vlan}; choose one from `clusterctl team list`, or ask an admin to allow it"
+    )]
+    Vlan { vlan: u16 },
+    #[error("its NICs on {network} need a VLAN; choose one from `clusterctl team list`")]
+    Untagged { network: String },
+    #[error(
+        "it cannot use the volume {volume}; choose one from `clusterctl team list`, or ask an admin to allow it"
+    )]
+    Volume { volume: Name },
+    #[error("it cannot use the MAC address {mac}, which is taken; omit it to get a generated one")]
+    Mac { mac: String },
+    #[error(
+        "it cannot cancel or limit a migration that the cluster has planned; wait for it, or ask an admin"
+    )]
+    PlannedMigration,
 }
 
 impl ClusterState {
-    /// Checks the tags and priority with which the caller creates a VM, or changes one from `before`. Whatever the VM
+    /// Checks the specification with which the caller creates a VM, or changes one from `before`. Whatever the VM
     /// already has may stay.
     pub fn check_team_rules(
         &self,
@@ -52,17 +78,7 @@ impl ClusterState {
         if priority > max && before.is_none_or(|it| priority > it.priority) {
             return Err(TeamRefusal::Priority { priority, max });
         }
-        // A higher weight takes CPU time from other teams.
-        let default = crate::replicated::state::Compute::CPU_WEIGHT;
-        let weight_of = |it: &VmSpec| it.compute().cpu_weight.unwrap_or(default);
-        let (weight, max) = (
-            weight_of(spec),
-            before.map_or(default, weight_of).max(default),
-        );
-        if weight > max {
-            return Err(TeamRefusal::CpuWeight { weight, max });
-        }
-        Ok(())
+        fields::check(before, spec)
     }
 
     /// Returns a tag of `scope` whose quota a VM would escape by getting these tags.

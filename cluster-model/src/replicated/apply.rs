@@ -52,6 +52,8 @@ mod snapshots;
 mod specs;
 mod stale_records;
 mod storage_migration;
+mod team_shares;
+mod teams;
 #[cfg(test)]
 mod tests;
 mod trash;
@@ -81,6 +83,8 @@ const REASON_BYTES_MAX: usize = 1_024;
 pub(crate) struct Entry<'e> {
     pub(crate) index: LogIndex,
     pub(crate) actor: &'e str,
+    /// The ID of the access token that a user's request came with.
+    access_token: Option<&'e str>,
     pub(crate) at_ms: u64,
     pub(crate) safeguards: Safeguards,
     sequence: u32,
@@ -142,6 +146,7 @@ impl ClusterState {
         let mut entry = Entry {
             index: self.applied,
             actor: "simulation",
+            access_token: None,
             at_ms: self.events.back().map_or(0, |event| event.at_ms),
             safeguards: Safeguards::ALL,
             sequence: 0,
@@ -170,6 +175,7 @@ impl ClusterState {
         let mut entry = Entry {
             index,
             actor: &envelope.actor,
+            access_token: envelope.asked.as_ref().map(|it| it.token.as_str()),
             at_ms: envelope.at_ms,
             safeguards,
             sequence: 0,
@@ -226,13 +232,20 @@ impl ClusterState {
             content: content(envelope),
         };
         self.answers.insert(envelope.request.clone(), answered);
+        let dropped = if envelope.asked.is_some() && self.asked_order.len() >= REQUESTS_MAX {
+            let replies = self.asked_order.iter().map(|id| self.answers.get(id));
+            let actors = replies.map(|reply| reply.map_or("", |it| it.actor.as_str()));
+            self.record_to_drop(actors, REQUESTS_MAX)
+        } else {
+            0
+        };
         let order = match envelope.asked {
             Some(_) => &mut self.asked_order,
             None => &mut self.answer_order,
         };
         order.push_back(envelope.request.clone());
         while order.len() > REQUESTS_MAX {
-            if let Some(oldest) = order.pop_front() {
+            if let Some(oldest) = order.remove(dropped) {
                 self.answers.remove(&oldest);
             }
         }

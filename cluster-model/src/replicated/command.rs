@@ -39,7 +39,7 @@ use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
     Account, Comparison, Desired, DiskSpec, FenceClass, HostKey, HotplugStep, ImageChange,
     MigrationCause, MigrationOptions, Network, NodeFacts, NodeRole, PowerAction, Quota, Rule,
-    SnapshotChange, VmChange, VmSpec,
+    SnapshotChange, Team, VmChange, VmSpec,
 };
 use crate::replicated::trust::{Authority, Issuing, Role, Root, Sha256, TrustedCluster};
 use crate::text::encoding;
@@ -578,6 +578,12 @@ pub enum Command {
         tag: Name,
         /// `None` removes the quota.
         quota: Option<Quota>,
+    },
+    /// Adds, replaces or removes a team's lists of networks, VLANs and volumes.
+    SetTeam {
+        tag: Name,
+        /// `None` removes the lists.
+        team: Option<Team>,
     },
     /// Replaces or removes the settings for alerts by mail.
     SetMail {

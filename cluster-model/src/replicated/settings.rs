@@ -212,6 +212,8 @@ pub struct Settings {
     pub uplink_wait_s: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub hide_user_data: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub restrict_teams: bool,
     #[serde(skip_serializing_if = "equals::<100>")]
     pub memory_overcommit_percent: u32,
     #[serde(skip_serializing_if = "is_default")]
@@ -283,6 +285,7 @@ impl Default for Settings {
             cluster_fallbacks: false,
             uplink_wait_s: 0,
             hide_user_data: false,
+            restrict_teams: false,
             memory_overcommit_percent: 100,
             trusted_proxies: String::new(),
         }
@@ -339,6 +342,7 @@ impl Settings {
             uplink_wait_s: 30,
             balance_auto: true,
             trash_retention_s: 3 * 86_400,
+            restrict_teams: true,
             ..self
         }
     }

@@ -42,6 +42,8 @@ mod sharing;
 pub mod sign_in;
 mod snapshots;
 mod stale_records;
+pub(crate) mod team_shares;
+mod teams;
 pub(crate) mod trash;
 mod vm_spec;
 mod vms;
@@ -101,6 +103,7 @@ pub(crate) use self::stale_records::SnapshotSearch;
 pub use self::stale_records::{
     Comparison, DefinedDisk, DiskChanges, FoundSnapshots, StaleRecord, VolumeListing,
 };
+pub use self::teams::Team;
 pub use self::trash::{TrashOrigin, Trashed};
 pub use self::vm_spec::DEFAULT_PRIORITY;
 pub use self::vm_spec::{
@@ -169,6 +172,9 @@ pub struct ClusterState {
     /// Quotas, by tag.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<Name, Quota>,
+    /// The lists of teams, by tag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub teams: BTreeMap<Name, Arc<Team>>,
     /// The settings for alerts by mail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<Arc<Mail>>,

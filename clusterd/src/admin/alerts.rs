@@ -15,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 41] = [
+pub const KINDS: [&str; 42] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
@@ -50,6 +50,7 @@ pub const KINDS: [&str; 41] = [
     "scheduled-vm-absent",
     "storage-fault",
     "storage-refuses",
+    "table-full",
     "token-ends",
     "uplink-down",
     "vhost-net-missing",

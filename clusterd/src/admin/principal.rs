@@ -220,6 +220,16 @@ impl Principal {
         Err(refuse(self, &denied))
     }
 
+    /// Refuses a command that uses a network, VLAN or volume outside the lists of the caller's team.
+    pub(super) fn may_use(
+        &self,
+        state: &ClusterState,
+        command: &cluster_model::Command,
+    ) -> Result<(), Status> {
+        let verdict = state.check_team_request(&self.who, command);
+        verdict.map_err(|why| refuse_team(&self.who, &why))
+    }
+
     /// Repeats the checks of an open call: the token may have been revoked or have expired, or the VM's tags changed.
     pub(super) fn recheck(
         &self,
@@ -332,6 +342,16 @@ pub(super) fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
             status(Code::PermissionDenied, "E-DENIED", denied.to_string())
         }
     }
+}
+
+pub(super) fn refuse_team(
+    who: &CallerIdentity,
+    why: &cluster_model::access::TeamRefusal,
+) -> Status {
+    let scope = who.narrowed_to().into_iter().flatten();
+    let scope = scope.map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let message = format!("the token is limited to VMs tagged {scope}, so {why}");
+    status(Code::PermissionDenied, "E-DENIED", message)
 }
 
 /// Parses the tags of a request.

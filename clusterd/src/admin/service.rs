@@ -204,6 +204,7 @@ impl AdminService {
         state
             .may_write(&command)
             .map_err(|rejection| rejected(&state, &rejection))?;
+        change.principal.may_use(&state, &command)?;
         let to_status = match command {
             Command::DefineVm { .. } => redefinition_rejected,
             _ => rejected,

@@ -79,6 +79,7 @@ impl AdminService {
             disks,
             desired,
         };
+        principal.may_use(&self.state(), &command)?;
         self.free_names(&change, &command, false).await?;
         if request.start {
             self.admit(&change, std::slice::from_ref(&command)).await?;
@@ -222,12 +223,13 @@ impl AdminService {
             text => Some(node_named(&*self.cluster_state()?, text)?.id),
         };
         if request.skip_admission
-            && principal.who().role() < Some(cluster_model::access::Role::Admin)
+            && (principal.who().role() < Some(cluster_model::access::Role::Admin)
+                || principal.narrowed_to().is_some())
         {
             return Err(super::error::status(
                 tonic::Code::PermissionDenied,
                 "E-DENIED",
-                "only an admin may skip admission control",
+                "only an admin without tags may skip admission control",
             ));
         }
         self.check_not_shut_down(principal)?;

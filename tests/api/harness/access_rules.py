@@ -29,6 +29,7 @@ CALL_OF_OPERATION = {
         "OidcSet": "OidcDelete",
         "OperationWatch": "OperationGet OperationWait",
         "QuotaSet": "QuotaDelete",
+        "TeamSet": "TeamDelete",
         "RuleList": "RuleGet",
         "RuleSet": "RuleDelete",
         "ScheduleList": "ScheduleGet",

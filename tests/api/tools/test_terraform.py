@@ -403,6 +403,7 @@ def test_bad_input_is_refused_and_changes_nothing(tofu: Tofu, admin: Rest) -> No
 
 
 def test_a_limited_token_works_while_the_first_node_is_down(tofu: Tofu, cluster: Cluster, admin: Rest) -> None:
+    admin.call("PUT", "/v1/teams/shop", {"volumes": [VOLUME]})
     tofu.environment["BATON_TOKEN"] = admin.create_token("operator", tags=["shop"])["token"]
     cluster.kill("n1", daemon_only=True)
     try:

@@ -236,6 +236,7 @@ async fn callers(cluster: &TestCluster) -> anyhow::Result<Vec<Caller>> {
 
 /// Gives two teams a running and a stopped VM each, with migrations, backups, and rules and a schedule that join them.
 async fn populate(cluster: &TestCluster) -> anyhow::Result<Objects> {
+    cluster.does("team set shop --volume vol-a").await?;
     let mut client = cluster.api().await?;
     let mut objects = Objects {
         folder: cluster.local.plan.folder.join("generated"),

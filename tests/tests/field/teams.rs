@@ -48,6 +48,24 @@ async fn a_team_stays_within_its_tag_and_quota() -> anyhow::Result<()> {
     cluster.does("quota remove shop").await?;
     cluster.does(&create("c")).await?;
 
+    let attach = |options: &str| format!("{} {options}", create("till"));
+    let allowed = attach("--disk vol-a:1MiB --nic front");
+    cluster
+        .does("network add front --bridge br9 --vlan 20")
+        .await?;
+    cluster.refuses(&allowed, "cannot use the volume").await?;
+    cluster.does("team set shop --volume vol-a").await?;
+    cluster.refuses(&allowed, "cannot use the network").await?;
+    cluster.does("team set shop --network front").await?;
+    cluster.refuses(&attach("--nic br9"), "bridge br9").await?;
+    cluster.does(&allowed).await?;
+    let admin = token(&cluster, "ada --role admin --tag shop").await?;
+    for line in ["team set shop --vlan 9", "vm start web --skip-admission"] {
+        cluster
+            .refuses(&format!("{admin} {line}"), "without tags")
+            .await?;
+    }
+
     cluster
         .does("vm create db --memory 64 --no-start --kernel /boot/guest --cmdline key=hunter2")
         .await?;

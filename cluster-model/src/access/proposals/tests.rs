@@ -211,6 +211,7 @@ fn rule(command: &Command) -> Rule {
         | Command::SetNetwork { .. }
         | Command::SetMail { .. }
         | Command::SetQuota { .. }
+        | Command::SetTeam { .. }
         | Command::CreateJoinToken { .. }
         | Command::RevokeJoinToken { .. }
         | Command::CreateAccessToken { .. }

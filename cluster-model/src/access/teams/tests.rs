@@ -1,5 +1,10 @@
 //! Tests the tags and priorities that a caller that is limited to tags may use, directly and through a learner.
 
+mod interference;
+mod lists;
+mod shares;
+mod site;
+
 use super::*;
 use crate::access::{AuditContext, Bearer};
 use crate::ids::{NodeRole, RequestId};

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{ActiveAlert, Reader, recorded};
 use crate::cluster::cpu_report;
+use crate::ids::Name;
 use crate::replicated::event::{Object, counted};
 use crate::replicated::rules::quorum;
+use crate::replicated::state::team_shares::Table;
 use crate::replicated::state::{
     ClusterState, Desired, Key, Liveness, MaintenanceState, NicModel, Node, Vm,
 };
@@ -81,6 +83,12 @@ fn of_cluster(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
     for (volume, says) in state.delayed_lun_growth() {
         say("lun-rescan-needed", Object::Volume(volume), says);
     }
+    for says in Table::ALL
+        .into_iter()
+        .filter_map(|it| of_table(state, it, reader))
+    {
+        say("table-full", Object::Cluster, says);
+    }
     if let Some(disarmed) = &state.scheduling.disarmed {
         let says = format!(
             "failover was disarmed by {}; to arm it: clusterctl ha arm",
@@ -115,6 +123,42 @@ fn of_cluster(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
         }
     }
     alerts
+}
+
+/// The alert for a table that has no more room for some team, or for any. A team learns only of its own share.
+fn of_table(state: &ClusterState, table: Table, reader: &dyn Reader) -> Option<String> {
+    let entries = table.entries(state);
+    let all = entries.len();
+    if table.has_room(all, all) {
+        return None;
+    }
+    let mut counts: BTreeMap<&Name, usize> = BTreeMap::new();
+    for tag in entries.into_iter().flatten() {
+        *counts.entry(tag).or_default() += 1;
+    }
+    let is_full = |tag: &Name| {
+        reader.tags().is_none_or(|tags| tags.contains(tag))
+            && counts
+                .get(tag)
+                .is_some_and(|own| !table.has_room(*own, all))
+    };
+    let problem = if !table.has_room(0, all) {
+        "only the administrators' reserve is left of"
+    } else if state.team_tags().into_iter().any(is_full) {
+        "a team has used its share of"
+    } else {
+        return None;
+    };
+    let command = match table {
+        Table::Vms => "vm list",
+        Table::Operations => "operation list",
+        Table::Migrations => "migration list",
+        Table::Leftovers => "volume files VOLUME",
+    };
+    let contents = worded(&table.contents());
+    Some(format!(
+        "{problem} the limit on {contents}; see: clusterctl {command}"
+    ))
 }
 
 fn of_shutdown(state: &ClusterState, actor: &str) -> String {

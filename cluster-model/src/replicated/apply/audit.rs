@@ -142,8 +142,10 @@ impl ClusterState {
             push_activity(&mut trust.accesses, record);
         } else {
             trust.audit.push_back(Arc::new(record));
-            while trust.audit.len() > AUDIT_MAX {
-                trust.audit.pop_front();
+            while self.trust.audit.len() > AUDIT_MAX {
+                let actors = self.trust.audit.iter().map(|it| it.actor.as_str());
+                let dropped = self.record_to_drop(actors, AUDIT_MAX);
+                self.trust.audit.remove(dropped);
             }
         }
     }

@@ -22,6 +22,7 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::placement;
+use crate::replicated::state::team_shares::Table;
 use crate::replicated::state::{
     ClusterState, Definition, Disk, DiskSpec, HardwareRevision, LEFTOVERS_MAX, Vm, VmSpec,
     own_ending,
@@ -217,6 +218,9 @@ impl ClusterState {
             return bad(text!(FieldVm), text!(ConcurrentChange, vm = before.name));
         }
         let mut changed = self.redefinition(entry.index, vm, name, asked)?;
+        if !not_among(&before.wanted().disks, &changed.wanted().disks).is_empty() {
+            self.check_team_share(entry, Table::Leftovers)?;
+        }
         if self.level >= STORED_FACTS && before.name != *name {
             // The old name may pass to another VM, which the advised commands would then act on.
             let (old, new) = (before.name.as_str(), name.as_str());

@@ -272,6 +272,7 @@ impl ClusterState {
             }
             Command::SetMail { mail } => self.set_mail(entry, mail.as_deref()),
             Command::SetQuota { tag, quota } => self.set_quota(entry, tag, quota.as_ref()),
+            Command::SetTeam { tag, team } => self.set_team(entry, tag, team.as_ref()),
             Command::FoundTrust {
                 authority,
                 first_node_key,

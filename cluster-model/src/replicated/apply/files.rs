@@ -66,7 +66,7 @@ impl ClusterState {
                 keep: anothers || (keep && disk.made),
                 trash: None,
                 retained: None,
-                tags: self.with_quota(&vm.spec.tags),
+                tags: self.charged_tags(&vm.spec.tags),
                 backing: disk.backing.clone(),
             };
             self.leftovers

@@ -61,6 +61,7 @@ impl ClusterState {
         let mut entry = Entry {
             index,
             actor: &envelope.actor,
+            access_token: None,
             at_ms: envelope.at_ms,
             safeguards: Safeguards::ALL,
             sequence: 0,

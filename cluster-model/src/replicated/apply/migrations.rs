@@ -12,6 +12,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::placement;
 use crate::replicated::state::migration_summary::MigrationSummary;
+use crate::replicated::state::team_shares::{OPEN_MIGRATIONS_MAX, Table};
 use crate::replicated::state::{
     ClusterState, ENDED_MIGRATIONS_MAX, Liveness, Migration, MigrationCause, MigrationOptions,
     MigrationState, StorageMove,
@@ -19,8 +20,6 @@ use crate::replicated::state::{
 use crate::text::text;
 use crate::{RENEWALS_MAX, SUMMARY_BYTES_MAX};
 
-/// Queued and active migrations at most.
-const OPEN_MIGRATIONS_MAX: usize = 10_000;
 /// A ticket: 32 bytes in hex.
 const TICKET_HEX_LEN: usize = 64;
 
@@ -61,6 +60,10 @@ impl ClusterState {
             });
         }
         let storage = options.storage.as_ref();
+        self.check_team_share(entry, Table::Migrations)?;
+        if storage.is_some() {
+            self.check_team_share(entry, Table::Leftovers)?;
+        }
         if let Some(volume) = storage.and_then(|storage| storage.volume) {
             let known = self
                 .volumes
@@ -340,7 +343,7 @@ impl ClusterState {
     }
 
     pub(super) fn forget_old_migrations(&mut self) {
-        let ended: Vec<MigrationId> = self
+        let mut ended: Vec<MigrationId> = self
             .migrations
             .values()
             .filter(|migration| !migration.is_open() && !self.remotes.is_unfinished(migration.id))
@@ -356,11 +359,10 @@ impl ClusterState {
             .filter(|migration| migration.disks.is_empty())
             .map(|migration| migration.id)
             .collect();
-        for id in ended
-            .iter()
-            .take(ended.len().saturating_sub(ENDED_MIGRATIONS_MAX))
-        {
-            self.migrations.remove(id);
+        while ended.len() > ENDED_MIGRATIONS_MAX {
+            let actors = ended.iter().map(|id| self.migrations[id].actor.as_str());
+            let dropped = self.record_to_drop(actors, ENDED_MIGRATIONS_MAX);
+            self.migrations.remove(&ended.remove(dropped));
         }
     }
 

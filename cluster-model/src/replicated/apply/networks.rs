@@ -62,6 +62,9 @@ impl ClusterState {
             Some(network) => self.networks.insert(name.clone(), network.clone()),
             None => self.networks.remove(name),
         };
+        if network.is_none() {
+            self.revoke_network(name);
+        }
         self.note(
             entry,
             Severity::Info,

@@ -335,7 +335,7 @@ impl ClusterState {
                     keep,
                     trash: None,
                     retained: None,
-                    tags: self.with_quota(&operation.tags),
+                    tags: self.charged_tags(&operation.tags),
                     backing: None,
                 };
                 let key = Leftover::key(file.volume, &file.path);
@@ -536,9 +536,12 @@ impl ClusterState {
                 )
             })
             .collect();
-        let excess = ended.len().saturating_sub(ENDED_MAX);
         ended.sort_unstable();
-        for (.., id) in ended.into_iter().take(excess) {
+        while ended.len() > ENDED_MAX {
+            let finished = ended.iter().take_while(|(is_needed, ..)| !*is_needed);
+            let actors = finished.map(|(.., id)| self.operations.records[id].actor.as_str());
+            let dropped = self.record_to_drop(actors, ENDED_MAX);
+            let (.., id) = ended.remove(dropped);
             self.operations.records.remove(&id);
         }
     }

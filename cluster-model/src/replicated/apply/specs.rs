@@ -71,7 +71,7 @@ impl ClusterState {
     }
 
     /// Finds the matching current or pending disk of the VM.
-    pub(super) fn own_disk(&self, vm: VmId, disk: &DiskSpec) -> Option<&Disk> {
+    pub(crate) fn own_disk(&self, vm: VmId, disk: &DiskSpec) -> Option<&Disk> {
         let mut disks = self.vms.get(&vm)?.reserved_disks();
         let volume = self.volume_named(&disk.volume)?.id;
         disks.find(|known| known.volume == volume && known.path == disk.path)

@@ -114,7 +114,7 @@ impl ClusterState {
                 keep: true,
                 trash: None,
                 retained: None,
-                tags: self.with_quota(&vm.spec.tags),
+                tags: self.charged_tags(&vm.spec.tags),
                 backing: file.backing.clone(),
             };
             self.leftovers

@@ -10,14 +10,13 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::team_shares::{Table, VMS_MAX};
 use crate::replicated::state::{
     ClusterState, Definition, Desired, DiskSpec, LEFTOVERS_MAX, Ownership, OwnershipCause, Vm,
     VmChange, VmSpec,
 };
 use crate::safeguards::Safeguard;
 use crate::text::text;
-
-pub(super) const VMS_MAX: usize = 100_000;
 
 /// The treatment of a deleted VM's disks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,6 +122,7 @@ impl ClusterState {
         if self.vm_named(name).is_some() {
             return Err(name_taken(text!(NounVm), name));
         }
+        self.check_team_share(entry, Table::Vms)?;
         if self.vms.len() >= VMS_MAX {
             return Err(Rejection::TooLarge {
                 what: text!(LimitVms).into(),
@@ -228,6 +228,9 @@ impl ClusterState {
             return bad(text!(FieldVm), why);
         }
         let name = known.name.clone();
+        if disposal != Disposal::Delete {
+            self.check_team_share(entry, Table::Leftovers)?;
+        }
         let files = known.disks.len() * (1 + known.snapshots.len());
         if self.leftovers.len() + files > LEFTOVERS_MAX {
             return Err(Rejection::TooLarge {

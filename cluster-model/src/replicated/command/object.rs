@@ -104,6 +104,7 @@ impl Command {
             Command::Conditional(command) => command.unconditional().object(state),
             Command::SetMail { .. } => "cluster/mail".to_owned(),
             Command::SetQuota { tag, .. } => format!("quota/{tag}"),
+            Command::SetTeam { tag, .. } => format!("team/{tag}"),
             Command::SetRule { name, .. } => format!("rule/{name}"),
             Command::SetAlert { kind, .. } => named(state, kind.objects().first()),
             Command::Operation(command) => command.object(state),

@@ -11,7 +11,7 @@ use crate::replicated::settings::{
 use crate::replicated::state::recovery::RecoveryNode;
 use crate::replicated::state::{
     Absence, GeneralRule, Liveness, MaintenanceState, MigrationSupport, Network, Node, NodeAddress,
-    NodeFacts, Quota, Rule, RuleEffect,
+    NodeFacts, Quota, Rule, RuleEffect, Team,
 };
 use crate::replicated::trust::{Authority, Issuing, Role, Root, TrustedCluster};
 
@@ -27,6 +27,7 @@ levels! {
     struct Why = FIRST { rule, inputs }
     struct Network = DAILY_VERBS { bridge, elsewhere, vlan }
     struct Quota = TEAMS { vcpus, memory_mib, storage_bytes, priority_max }
+    struct Team = TEAM_ISOLATION { networks, vlans, volumes }
     struct Settings = FIRST {
         heartbeat_ms, freeze_ms, lost_ms, downtime_max_ms, migration_channels, migration_timeout_s,
         memory_reserve_mib, cpu_overcommit, settle_ms_min, balance_auto, balance_level,
@@ -47,6 +48,7 @@ levels! {
         cluster_fallbacks = CLUSTER_NETWORKS,
         uplink_wait_s = PROTECTED_NETWORKS,
         hide_user_data = TEAMS,
+        restrict_teams = TEAM_ISOLATION,
         memory_overcommit_percent = COMPUTE if *memory_overcommit_percent != 100,
         trusted_proxies = SIGN_IN,
         hot_guest = HOT_GUESTS,

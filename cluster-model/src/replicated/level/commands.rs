@@ -88,6 +88,7 @@ levels! {
         SetRule { name, rule } = FIRST,
         SetMail { mail } = MAIL,
         SetQuota { tag, quota } = TEAMS,
+        SetTeam { tag, team } = TEAM_ISOLATION,
         Conditional(command) = PRECONDITIONS,
         FoundTrust { authority, first_node_key } = FIRST,
         CreateJoinToken { id, node, role, secret_hash, expires_at_ms } = FIRST,

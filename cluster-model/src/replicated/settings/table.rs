@@ -398,6 +398,14 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Hide user data",
         hint: "Viewers cannot read cloud-init data or kernel command lines.",
     }
+    restrict_teams in Access(3) {
+        meaning: "Whether a team without lists is denied all networks, VLANs and volumes.",
+        details: "Otherwise it may use any. `clusterctl team set` gives a team its lists. In a cluster created by an \
+            earlier release, it is off until you set it.",
+        allowed: Allowed::Boolean,
+        title: "Restrict teams",
+        hint: "A team without lists can use no network or volume.",
+    }
     trusted_proxies in Access(2) {
         meaning: "The reverse proxies whose `X-Forwarded-For` header identifies the client.",
         details: "The audit log and the limits on failed sign-ins then use the client's address. Any host in this \

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::operations::{NewVm, Task};
 use super::{ClusterState, Key, Snapshot, SnapshotKind, Vm};
+use crate::feature_levels::TEAM_ISOLATION;
 use crate::ids::{LogIndex, Name};
-use crate::replicated::trust::Role;
 
 /// The limits for all VMs with one tag. `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,33 +130,11 @@ impl ClusterState {
         all
     }
 
-    /// Returns those of `tags` that have a quota.
-    pub(crate) fn with_quota(&self, tags: &BTreeSet<Name>) -> BTreeSet<Name> {
-        let limited = tags.iter().filter(|tag| self.quotas.contains_key(*tag));
-        limited.cloned().collect()
-    }
-
-    /// Returns the tags that identify teams: those that have a quota, or to which an operator or admin is limited.
-    pub(crate) fn team_tags(&self) -> BTreeSet<&Name> {
-        let sign_in = &self.sign_in;
-        let groups = sign_in.directory.iter().flat_map(|it| &it.groups);
-        let groups = groups.chain(sign_in.oidc.iter().flat_map(|it| &it.groups));
-        let users = sign_in.users.values().map(|it| &it.user.grant);
-        let grants = users
-            .chain(groups.map(|it| &it.grant))
-            .map(|it| (it.role, &it.tags));
-        let tokens = self
-            .trust
-            .access_tokens
-            .values()
-            .map(|it| (it.role, &it.tags));
-        let of_operators = grants
-            .chain(tokens)
-            .filter(|(role, _)| *role > Role::Viewer);
-        (self
-            .quotas
-            .keys()
-            .chain(of_operators.flat_map(|(_, tags)| tags)))
-        .collect()
+    /// Returns those of `tags` whose quota or share a leftover file counts against.
+    pub(crate) fn charged_tags(&self, tags: &BTreeSet<Name>) -> BTreeSet<Name> {
+        let teams = (self.level >= TEAM_ISOLATION && !tags.is_empty()).then(|| self.team_tags());
+        let teams = teams.unwrap_or_default();
+        let is_charged = |tag: &&Name| self.quotas.contains_key(*tag) || teams.contains(*tag);
+        tags.iter().filter(is_charged).cloned().collect()
     }
 }

@@ -168,6 +168,13 @@ messages! {
     AlertMailSet(host) "alerts are sent by mail through {host}"
     AlertMailRemoved "alerts are no longer sent by mail"
 
+    // apply/teams.rs, apply/team_shares.rs
+    TeamListsSet(tag) "set the networks, VLANs and volumes of team {tag}"
+    TeamListsRemoved(tag) "removed the lists of team {tag}"
+    LimitTeamList "networks, VLAN ranges or volumes of a team"
+    LimitTeamShare(contents)
+        "the team's share of {contents}; retry when there are fewer, or ask an admin to make the request"
+
     // apply/quotas.rs
     TagQuotaSet(tag) "set the quota of tag {tag}"
     TagQuotaRemoved(tag) "removed the quota of tag {tag}"

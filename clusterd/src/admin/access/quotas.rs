@@ -1,4 +1,6 @@
-//! The `Quotas` gRPC service, which sets and lists the quotas of tags.
+//! The `Quotas` gRPC service, which sets and lists the quotas of tags and the lists of teams.
+
+mod team_lists;
 
 use std::sync::Arc;
 
@@ -6,7 +8,10 @@ use cluster_model::Command;
 use cluster_model::replicated::state::Quota;
 use proto::admin as wire;
 use proto::admin::quotas_server::{Quotas, QuotasServer};
-use proto::admin::{Done, QuotaListReply, QuotaListRequest, QuotaSetRequest, QuotaView};
+use proto::admin::{
+    Done, QuotaListReply, QuotaListRequest, QuotaSetRequest, QuotaView, TeamListReply,
+    TeamListRequest, TeamSetRequest,
+};
 use tonic::Status;
 
 use crate::admin::NodeBackend;
@@ -31,6 +36,8 @@ grpc_service! {
     unary {
         quota_set(QuotaSetRequest) -> Done;
         quota_list(QuotaListRequest) -> QuotaListReply;
+        team_set(TeamSetRequest) -> Done;
+        team_list(TeamListRequest) -> TeamListReply;
     }
 }
 

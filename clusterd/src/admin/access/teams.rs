@@ -1,13 +1,13 @@
-//! Keeps the tags and priority of a VM within what a caller that is limited to tags may use.
+//! Keeps the specification of a VM within what a caller that is limited to tags may use.
 
 use std::collections::BTreeSet;
 
 use cluster_model::replicated::state::DEFAULT_PRIORITY;
 use cluster_model::{CallerIdentity, ClusterState, Name, VmSpec};
 use proto::admin as wire;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use crate::admin::error::status;
+use crate::admin::principal::refuse_team;
 
 /// Refuses a specification that breaks a rule for teams. Unlike `authorize_spec`, it says which rule.
 pub(in crate::admin) fn check(
@@ -16,12 +16,9 @@ pub(in crate::admin) fn check(
     before: Option<&VmSpec>,
     spec: &VmSpec,
 ) -> Result<(), Status> {
-    state.check_team_rules(who, before, spec).map_err(|why| {
-        let scope = who.narrowed_to().into_iter().flatten();
-        let scope = scope.map(Name::as_str).collect::<Vec<_>>().join(", ");
-        let message = format!("the token is limited to VMs tagged {scope}, so {why}");
-        status(Code::PermissionDenied, "E-DENIED", message)
-    })
+    state
+        .check_team_rules(who, before, spec)
+        .map_err(|why| refuse_team(who, &why))
 }
 
 /// Adapts the specification of a clone or restored VM to what the caller could give a new VM, because their requests
@@ -69,6 +66,17 @@ pub(in crate::admin) fn confine_copy(
         && compute.cpu_weight.take_if(|it| *it > default).is_some()
     {
         warnings.push(format!("the new VM has the CPU weight {default}"));
+    }
+    if who.narrowed_to().is_some()
+        && let Some(policy) = &mut spec.scheduling
+    {
+        let drain = policy
+            .drain
+            .take_if(|it| matches!(it.as_str(), "stay" | "with-storage"));
+        let pinned = policy.auto_migrate.take_if(|it| !*it);
+        if drain.is_some() || pinned.is_some() {
+            warnings.push("drains and the load balancer may live-migrate the new VM".into());
+        }
     }
     warnings
 }

@@ -107,6 +107,7 @@ fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
     settings.cluster_fallbacks = Some(stored.cluster_fallbacks);
     settings.uplink_wait_s = Some(stored.uplink_wait_s);
     settings.hide_user_data = Some(stored.hide_user_data);
+    settings.restrict_teams = Some(stored.restrict_teams);
     settings.memory_overcommit_percent = Some(stored.memory_overcommit_percent);
     settings.trusted_proxies.get_or_insert_default();
     Ok(SettingsReply {

@@ -254,6 +254,7 @@ impl OperationsService {
             disks,
             desired: desired(request.start),
         };
+        principal.may_use(&state, &definition_of(existing, &target))?;
         let freed = self
             .admin
             .free_names(&change, &definition_of(existing, &target), true)

@@ -167,6 +167,8 @@ targets! {
     SnapshotScheduleSetRequest => |it| Target::Shared("snapshot-schedule", &it.name);
     SnapshotScheduleListRequest => |_| Target::None;
     QuotaSetRequest => |it| Target::Shared("quota", &it.tag);
+    TeamSetRequest => |it| Target::Shared("team", &it.tag);
+    TeamListRequest => |_| Target::None;
     BackupReadRequest, BackupVerifyRequest => |it| Target::Shared("backup", &it.name);
 
     // The handler admits only the node that runs the operation.

@@ -71,6 +71,14 @@ impl AdminService {
         let (mut spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
         self.adapt_to_monitor((&state, vm), &mut spec, &disks)
             .await?;
+        let command = Command::DefineVm {
+            vm: vm.id,
+            expects,
+            name: name.clone(),
+            spec: spec.clone(),
+            disks: disks.clone(),
+        };
+        principal.may_use(&state, &command)?;
         if request.dry_run {
             let would =
                 state.redefinition(LogIndex(state.applied.0 + 1), vm.id, &name, (&spec, &disks));
@@ -79,13 +87,6 @@ impl AdminService {
                 vm: Some(views::vm(&state, &Default::default(), &would)),
             });
         }
-        let command = Command::DefineVm {
-            vm: vm.id,
-            expects,
-            name,
-            spec,
-            disks,
-        };
         self.admit_definition(&asked, &command).await?;
         self.propose(&asked, command).await?;
         self.prepared_reply(vm.id).await

@@ -92,6 +92,9 @@ impl AdminService {
         for (follower, _) in &plan.followers {
             principal.may_touch(state.vms.get(follower))?;
         }
+        if let Ok(command) = &plan.command {
+            principal.may_use(&state, command)?;
+        }
         let nic_warnings = self.nic_warnings(&state, &vm, plan.to).await;
         let mut reply = preview(&state, &plan, nic_warnings);
         if request.dry_run {

@@ -253,6 +253,11 @@ pub fn routes() -> Vec<Route> {
             .named("QuotaSet", "Adds or replaces a tag's quota."),
         delete("/v1/quotas/{tag}", "QuotaSet").omits("quota")
             .named("QuotaDelete", "Removes a tag's quota."),
+        get("/v1/teams", "TeamList"),
+        put("/v1/teams/{tag}", "TeamSet").body("lists")
+            .named("TeamSet", "Sets the networks, VLANs and volumes that a team may use."),
+        delete("/v1/teams/{tag}", "TeamSet").omits("lists")
+            .named("TeamDelete", "Removes a team's lists."),
 
         get("/v1/tokens", "TokenList"),
         post("/v1/tokens", "TokenCreate"),

@@ -173,6 +173,10 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             purge: false,
         }),
         Command::SetMail { mail: None },
+        Command::SetTeam {
+            tag: name("shop"),
+            team: Some(Default::default()),
+        },
         Command::SetQuota {
             tag: name("shop"),
             quota: Some(crate::replicated::state::Quota {

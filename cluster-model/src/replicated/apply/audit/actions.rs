@@ -107,6 +107,7 @@ impl ClusterState {
             | Command::LongerLeasesEnded { .. }
             | Command::SetRule { .. }
             | Command::SetQuota { .. }
+            | Command::SetTeam { .. }
             | Command::SetMail { .. }
             | Command::FoundTrust { .. }
             | Command::CreateJoinToken { .. }

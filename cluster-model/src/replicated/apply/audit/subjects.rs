@@ -33,6 +33,7 @@ pub(super) enum Subject {
     BackupKey(String),
     Remote(Name),
     Quota(Name),
+    Team(Name),
     JoinToken(String),
     Token(String),
     User(String),
@@ -92,6 +93,7 @@ impl Subject {
             Command::Conditional(command) => Subject::of(index, &command.unconditional()),
             Command::SetMail { .. } => Subject::Mail,
             Command::SetQuota { tag, .. } => Subject::Quota(tag.clone()),
+            Command::SetTeam { tag, .. } => Subject::Team(tag.clone()),
             Command::CreateJoinToken { id, .. } | Command::RevokeJoinToken { id } => {
                 Subject::JoinToken(id.clone())
             }
@@ -183,6 +185,7 @@ impl ClusterState {
             }
             Subject::Remote(name) => self.describe_remote(name, it),
             Subject::Quota(tag) => it.show("", self.quotas.get(tag)),
+            Subject::Team(tag) => self.describe_team(tag, it),
             Subject::JoinToken(id) => self.describe_join_token(id, it),
             Subject::Token(id) => self.describe_token(id, it),
             Subject::User(name) => self.describe_user(name, it),
@@ -395,6 +398,15 @@ impl ClusterState {
         if let Some(invitation) = invitation.filter(|invitation| invitation.used_by.is_none()) {
             it.show("pairing_token.expires_at_ms", invitation.expires_at_ms);
             it.show("pairing_token.allowance", &invitation.allowance);
+        }
+    }
+
+    fn describe_team(&self, tag: &Name, it: &mut Description) {
+        if let Some(team) = self.teams.get(tag) {
+            let volumes = team.volumes.iter().map(|id| self.volume_label(*id));
+            it.show("networks", &team.networks);
+            it.show("vlans", team.vlans.to_string());
+            it.show("volumes", Vec::from_iter(volumes));
         }
     }
 

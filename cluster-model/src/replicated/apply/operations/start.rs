@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use super::{refuse, unknown};
+use crate::feature_levels::TEAM_ISOLATION;
 use crate::ids::{LogIndex, Name, OperationId, SnapshotId, VmId, VolumeId};
 use crate::replicated::apply::{Entry, name_taken};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::operations::{Ending, NewVm, OPEN_MAX, Operation, Repository, Task};
+use crate::replicated::state::team_shares::Table;
 use crate::replicated::state::{
     ClusterState, Definition, Desired, DiskSource, LEFTOVERS_MAX, PowerAction, SnapshotChange,
     SnapshotKind, Vm, Volume,
@@ -81,6 +83,14 @@ impl ClusterState {
                 what: text!(LimitOperationFiles).into(),
                 max: LEFTOVERS_MAX as u64,
             });
+        }
+        self.check_team_share(entry, Table::Operations)?;
+        match (task, task.vm()) {
+            (Task::MoveDisks { .. } | Task::Restore { .. }, Some(_)) => {
+                self.check_team_share(entry, Table::Leftovers)?;
+            }
+            _ if task.target().is_some() => self.check_team_share(entry, Table::Vms)?,
+            _ => {}
         }
         let existing = match task {
             Task::Apply { existing, .. } => existing.map(|(vm, _)| vm),
@@ -184,6 +194,9 @@ impl ClusterState {
                 }
                 self.request_power_action(entry, *vm, PowerAction::Shutdown)?;
                 operation.guest_started = self.vm(*vm)?.started;
+                if let Some(open) = self.merge_shutdown(entry, &operation) {
+                    return Ok(open);
+                }
             }
             Task::Apply {
                 existing: None,
@@ -205,6 +218,24 @@ impl ClusterState {
             self.end_operation(entry, id, Ending::Succeeded(text!(Created).into()));
         }
         Ok(id)
+    }
+
+    /// Keeps one open shutdown per VM: returns the one that `new` repeats, or cancels the one that it replaces.
+    fn merge_shutdown(&mut self, entry: &mut Entry<'_>, new: &Operation) -> Option<OperationId> {
+        if self.level < TEAM_ISOLATION {
+            return None;
+        }
+        let is_alike = |it: &&Operation| {
+            matches!(it.task, Task::Shutdown { .. }) && it.task.vm() == new.task.vm()
+        };
+        let open = self.open_operations().find(is_alike)?;
+        let id = open.id;
+        if open.task == new.task && open.guest_started == new.guest_started {
+            return Some(id);
+        }
+        let reason = text!(OperationReplaced).to_owned();
+        self.end_operation(entry, id, Ending::Cancelled(reason));
+        None
     }
 
     pub(super) fn new_operation(

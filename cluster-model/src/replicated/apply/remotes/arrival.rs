@@ -12,7 +12,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::name_taken;
-use super::super::vms::VMS_MAX;
 use super::pairing::is_plain;
 use super::refuse;
 use crate::feature_levels::QUALIFIED_UUIDS;
@@ -21,6 +20,7 @@ use crate::replicated::command::remote::Offer;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::{placement, requirements};
 use crate::replicated::state::remotes::{Allowance, Export};
+use crate::replicated::state::team_shares::VMS_MAX;
 use crate::replicated::state::{
     ClusterState, Definition, Desired, Node, NodeRole, PowerRequests, Vm, VmSpec, VmUuid,
 };
