@@ -31,3 +31,18 @@ test("a viewer sees a quota's usage, but no hidden user data", async ({ admin: p
   await cluster.ctl("quota", "remove", "shop", "--yes");
   await cluster.ctl("cluster", "set", "hide_user_data=false");
 });
+
+test("an admin is warned of an unrestricted team, and gives it lists", async ({ admin: page, cluster }) => {
+  await cluster.ctl("token", "create", "lab-ci", "--role", "operator", "--tag", "lab");
+  await cluster.ctl("cluster", "set", "restrict_teams=false");
+  await page.goto("/#/teams");
+  await expect(page.getByText("Teams without lists can use any")).toBeVisible();
+  const dialog = await openDialog(page, "Add team");
+  await fill(dialog, { Tag: "lab", VLANs: "30-39" });
+  await dialog.getByRole("checkbox", { name: "vol-a", exact: true }).check();
+  await submit(page, "Save");
+  await expect(rowOf(page, "Teams", "lab")).toContainText(/None\s*30-39\s*vol-a/);
+
+  await cluster.ctl("team", "remove", "lab");
+  await cluster.ctl("cluster", "set", "restrict_teams=true");
+});

@@ -65,6 +65,8 @@ export const CONTROLS = {
   SnapshotRevert: ["pages/vm/snapshots", "RevertDialog"],
   SnapshotScheduleDelete: ["pages/backups/snapshot-schedules", "RemoveDialog"],
   SnapshotScheduleSet: ["pages/backups/snapshot-schedules", "ScheduleDialog"],
+  TeamDelete: ["pages/teams", "remove"],
+  TeamSet: ["pages/teams", "TeamDialog"],
   TokenCreate: ["pages/tokens", "CreateDialog"],
   TokenRevoke: ["pages/tokens", "revoke"],
   TrashEmpty: ["pages/storage/trash", "EmptyDialog"],

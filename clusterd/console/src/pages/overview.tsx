@@ -12,6 +12,7 @@ import { EventFeed } from "./events/feed";
 import { ClusterMap } from "./overview/map";
 import "./overview/overview.css";
 import { Volumes } from "./overview/storage";
+import { UnrestrictedTeams } from "./teams/unrestricted";
 
 /** Further alerts are folded, so that the map stays in view. */
 const ALERTS_SHOWN = 3;
@@ -27,6 +28,7 @@ export default function Overview() {
           <Figures status={status} />
           {/* Without a quorum, the other alerts are outdated, and promise restarts that cannot happen. */}
           <Alerts alerts={status.alerts.filter(({ kind }) => status.quorum || kind === "no-quorum")} />
+          <UnrestrictedTeams />
           <div class="overview">
             <div class="stack">
               <ClusterMap />

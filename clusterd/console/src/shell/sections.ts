@@ -3,6 +3,7 @@ import {
   Archive,
   ArrowLeftRight,
   Bell,
+  Boxes,
   Database,
   Disc3,
   Gauge,
@@ -55,6 +56,7 @@ export const GROUPS: Record<string, Section[]> = {
     section("images", "Images", Disc3, "i", () => import("../pages/images")),
     section("backups", "Backups", Archive, "b", () => import("../pages/backups")),
     section("networks", "Networks", Network, "w", () => import("../pages/networks")),
+    section("teams", "Teams", Boxes, "y", () => import("../pages/teams")),
     section("quotas", "Quotas", Gauge, "q", () => import("../pages/quotas")),
   ],
   Placement: [

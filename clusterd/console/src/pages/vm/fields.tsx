@@ -1,6 +1,7 @@
 // Form fields for the names of VMs, volumes, nodes and networks.
 import type { ComponentProps } from "preact";
 import { useQuery } from "../../api/query";
+import { session } from "../../api/state";
 import { bytes } from "../../lib/format";
 import { SelectField, TextField } from "../../ui/form";
 import { ErrorNotice } from "../../ui/states";
@@ -17,9 +18,17 @@ export function NameField(props: TextProps) {
 /** A block device is a single disk. */
 export const holdsFiles = ({ url }: { url: string }) => !url.startsWith("dev:");
 
+/** Keeps the networks or volumes that the user's teams may use. The server checks again. */
+function useAllowed<Item extends { name: string }>(list: "networks" | "volumes", items: Item[] | undefined) {
+  const isLimited = Boolean(session.value?.tags.length);
+  const { data, error } = useQuery("TeamList", isLimited ? {} : null);
+  if (!isLimited || error || data?.teams.every(({ unrestricted }) => unrestricted)) return items;
+  return data && items?.filter(({ name }) => data.teams.some(({ lists }) => lists?.[list].includes(name)));
+}
+
 export function useVolumes() {
   const { data, error } = useQuery("VolumeList", {}, { on: ["volume."] });
-  const all = data?.volumes.filter(holdsFiles);
+  const all = useAllowed("volumes", data?.volumes.filter(holdsFiles));
   const first = (all?.find((volume) => volume.state === "healthy") ?? all?.[0])?.name ?? "";
   return { all, error, first };
 }
@@ -33,7 +42,8 @@ export function VolumeField({ volumes, unset, ...props }: TextProps & { volumes:
     ({ name, size_bytes, free_bytes }) => [name, size_bytes ? `${name} (${bytes(free_bytes)} free)` : name] as const,
   );
   const prompt = props.value === "" ? "Choose…" : undefined;
-  const none = unset ?? (volumes.all?.length === 0 ? "Add a volume under Storage first" : prompt);
+  const advice = session.value?.tags.length ? "Ask an admin for a volume" : "Add a volume under Storage first";
+  const none = unset ?? (volumes.all?.length === 0 ? advice : prompt);
   return <SelectField required={!unset} {...props} options={none ? [["", none], ...options] : options} />;
 }
 
@@ -47,7 +57,8 @@ export function NodeField({ except, ...props }: TextProps & { except?: string })
 }
 
 export function useNetworks(): string[] | undefined {
-  return useQuery("NetworkList", {}, { on: ["network."], everyMs: 0 }).data?.networks.map(({ name }) => name);
+  const { data } = useQuery("NetworkList", {}, { on: ["network."], everyMs: 0 });
+  return useAllowed("networks", data?.networks)?.map(({ name }) => name);
 }
 
 /** Preselects a name only if there is no choice. The first of several networks could be the management network. */
