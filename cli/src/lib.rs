@@ -21,6 +21,7 @@
 //! | `logins` | The contexts that hold a session |
 //! | `invocation` | [`Context`], the global options |
 //! | `replacement` | Confirms the settings that a change drops |
+//! | `port_security` | The port security options of networks and NICs |
 //! | `action` | A parsed command |
 //! | `backup_directory` | Local backup directories |
 //! | [`upload`] | Opens, converts and uploads images |
@@ -55,6 +56,7 @@ mod manual;
 mod operations;
 pub mod output;
 mod password;
+mod port_security;
 pub mod private_file;
 mod prompt;
 mod replacement;

@@ -16,7 +16,9 @@ pub(crate) enum ValueError {
     /// A property of a device, and its allowed values.
     #[error("the {0} must be {1}")]
     Property(&'static str, &'static str),
-    #[error("unknown option `{0}`; expected mac, vlan, mtu, link, model, trunks, rate or network")]
+    #[error(
+        "unknown option `{0}`; expected mac, vlan, mtu, link, model, trunks, rate, guards, addresses, rules or network"
+    )]
     UnknownNicOption(String),
     #[error("`{0}` is too large")]
     TooLarge(String),

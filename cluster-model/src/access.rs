@@ -4,6 +4,7 @@
 
 mod authorization;
 mod call;
+mod ports;
 mod proposals;
 mod teams;
 mod workflows;
@@ -12,6 +13,7 @@ pub use authorization::{
     Bearer, CallerIdentity, Denied, Needs, TokenRefusal, authorise, authorise_new,
 };
 pub use call::Call;
+pub use ports::PortRefusal;
 pub use proposals::{
     ASKED, MemberStatus, OWN_ENTRY_BYTES_MAX, OWN_REQUEST_BYTES_MAX, ProposalDenied,
 };

@@ -250,6 +250,9 @@ pub(crate) const PASSED_LUNS: u32 = 4;
 /// Disks and NICs have limits, NICs have VLAN trunks, and both change while a VM runs.
 pub(crate) const LIVE_DEVICE_OPTIONS: u32 = 4;
 
+/// Networks and NICs have port security.
+pub const PORT_SECURITY: u32 = 5;
+
 /// VMs can boot from the network.
 pub(crate) const NETWORK_BOOT: u32 = 4;
 

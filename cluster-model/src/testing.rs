@@ -83,6 +83,7 @@ pub(crate) fn network(vlan: Option<u16>) -> Network {
         bridge: "br0".into(),
         elsewhere: Default::default(),
         vlan,
+        security: Default::default(),
     }
 }
 

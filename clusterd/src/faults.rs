@@ -30,6 +30,7 @@ pub(crate) enum OptionalPart {
     FenceAgent,
     Broker,
     GuestNetwork,
+    PortSecurity,
     Daemon,
 }
 
@@ -47,6 +48,7 @@ impl OptionalPart {
             OptionalPart::FenceAgent => "fence agent",
             OptionalPart::Broker => "storage broker",
             OptionalPart::GuestNetwork => "guest network",
+            OptionalPart::PortSecurity => "port security",
             OptionalPart::Daemon => "clusterd",
         }
     }
@@ -68,6 +70,7 @@ impl OptionalPart {
             OptionalPart::Tracing => "check the collector, and OTEL_EXPORTER_OTLP_ENDPOINT",
             OptionalPart::Broker => "if it recurs, check the host's load, and read clusterd's log",
             OptionalPart::GuestNetwork => "restore the bridge, or drain the node",
+            OptionalPart::PortSecurity => "check nftables on the host, or drain the node",
             OptionalPart::Daemon => "raise LimitNOFILE or fs.file-max, or drain the node",
             OptionalPart::FenceAgent => {
                 "correct the agent or its table in clusterd.toml, then run: clusterctl node check --all"

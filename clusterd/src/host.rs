@@ -7,6 +7,7 @@
 //!  networks            this host's addresses on the migration networks
 //!  uplinks             whether the uplinks of the VMs' bridges are up
 //!  tap_repair          attaches taps that have lost their bridge
+//!  port_security       filters the guests' frames with nftables
 //!  migration_ports     reserves the ports of incoming migrations
 //!  process, progress   find a process by its directory, and tell a hung one from a slow one
 //!  broker, volumes     the storage broker, and which volumes this host can reach
@@ -54,6 +55,7 @@ pub(crate) mod migration_ports;
 pub mod monitor_config;
 pub mod monitors;
 pub mod networks;
+pub(crate) mod port_security;
 pub mod pressure;
 pub mod process;
 mod progress;

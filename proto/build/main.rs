@@ -30,7 +30,7 @@ const WORDS: [(&str, &str); 24] = [
     ("JoinTokenView.state", "join_token_state"),
 ];
 /// Messages that people write as JSON: what they leave out has its usual value, and what is not known is refused.
-const WRITTEN: [&str; 17] = [
+const WRITTEN: [&str; 18] = [
     "Compute",
     "San",
     "SanLun",
@@ -46,6 +46,7 @@ const WRITTEN: [&str; 17] = [
     "DiskSpec",
     "DiskLimits",
     "NicSpec",
+    "PortSecurity",
     "Settings",
     "Rule",
 ];
@@ -106,6 +107,8 @@ const OMITTED_IF_UNSET: &[&str] = &[
     "DiskLimits.read_bytes_s",
     "DiskLimits.write_bytes_s",
     "NicSpec.trunks",
+    "NicSpec.security",
+    "Network.security",
     "NicSpec.rate_bytes_s",
     "DiskBoot.network_boot",
 ];

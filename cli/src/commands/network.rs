@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Subcommand};
-use proto::admin::{Network, NetworkListRequest, NetworkSetRequest};
+use proto::admin::{Network, NetworkListRequest, NetworkSetRequest, PortSecurity};
 
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output;
+use crate::port_security;
 use crate::replacement::{self, options};
 use crate::value_error::ValueError;
 
@@ -46,11 +47,12 @@ Examples:
 }
 
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("changes").required(true).multiple(true).args(["bridge", "vlan", "on"])))]
+#[command(group(ArgGroup::new("changes").required(true).multiple(true).args(["bridge", "vlan", "on", "guards", "addresses", "rules"])))]
 #[command(after_help = "\
 Examples:
   clusterctl network update dmz --on n2=br1
-  clusterctl network update dmz --vlan off")]
+  clusterctl network update dmz --vlan off
+  clusterctl network update dmz --guards mac,dhcp,router --rules 'deny 10.9.0.0/16'")]
 pub(crate) struct UpdateArgs {
     /// The network's name.
     name: String,
@@ -63,6 +65,17 @@ pub(crate) struct UpdateArgs {
     /// Use a different bridge on one node, or the network's own with `NODE=`. Other nodes keep theirs. Can be repeated.
     #[arg(long, value_name = "NODE=BRIDGE", value_parser = on_node)]
     on: Vec<(String, String)>,
+    /// Block forged addresses, DHCP servers or router advertisements: mac, ip, dhcp, router, all or off.
+    #[arg(long, value_name = "LIST")]
+    guards: Vec<String>,
+    /// Allow only these source addresses, subnets or ranges, or any with `off`.
+    #[arg(long, value_name = "LIST")]
+    addresses: Vec<String>,
+    /// Replace the stateless rules, or remove them with `off`. The first match decides.
+    ///
+    /// A rule is `allow|deny [in|out] [tcp|udp|icmp|NUMBER] [REMOTE-ADDRESS] [local-port PORTS] [remote-port PORTS]`.
+    #[arg(long, value_name = "LIST")]
+    rules: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +106,17 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let rows = networks.iter().map(row).collect();
             c.print(
                 &networks,
-                output::table_string(&["NAME", "BRIDGE", "VLAN", "VMS", "NODE BRIDGES"], rows),
+                output::table_string(
+                    &[
+                        "NAME",
+                        "BRIDGE",
+                        "VLAN",
+                        "VMS",
+                        "NODE BRIDGES",
+                        "PORT SECURITY",
+                    ],
+                    rows,
+                ),
             )
         }
         Command::Add {
@@ -109,6 +132,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 bridge,
                 vlan,
                 elsewhere: on.into_iter().collect(),
+                security: None,
                 vms: 0,
             };
             save(c, &mut connection, before, network).await
@@ -152,8 +176,22 @@ pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, Cl
             elsewhere.remove(&node);
         }
     }
+    let mut security: Option<PortSecurity> = None;
+    for (list, given) in
+        port_security::LISTS
+            .into_iter()
+            .zip([args.guards, args.addresses, args.rules])
+    {
+        if !given.is_empty() {
+            let edited =
+                security.get_or_insert_with(|| before.security.clone().unwrap_or_default());
+            port_security::set(edited, list, &given.join(","));
+        }
+    }
+    port_security::require_level(&mut connection, security.as_ref()).await?;
     let network = Network {
         name: args.name,
+        security,
         bridge: args.bridge.unwrap_or_else(|| before.bridge.clone()),
         vlan: args.vlan.map_or(before.vlan, |it| it.0),
         elsewhere,
@@ -174,8 +212,16 @@ async fn save(
     network: Network,
 ) -> Result<ExitCode, CliError> {
     let name = network.name.clone();
-    let old = before.map(as_options).unwrap_or_default();
-    if !replacement::confirm(c, &format!("network {name}"), &old, &as_options(&network))? {
+    let (mut old, mut new) = (
+        before.map(as_options).unwrap_or_default(),
+        as_options(&network),
+    );
+    // A request without port security keeps it.
+    if network.security.is_some() {
+        old.extend(before.map(security_options).unwrap_or_default());
+        new.extend(security_options(&network));
+    }
+    if !replacement::confirm(c, &format!("network {name}"), &old, &new)? {
         return Ok(ExitCode::FAILURE);
     }
     let request = NetworkSetRequest {
@@ -206,6 +252,13 @@ fn as_options(network: &Network) -> Vec<String> {
     .concat()
 }
 
+fn security_options(network: &Network) -> Vec<String> {
+    let lists = port_security::lists(network.security.as_ref());
+    lists
+        .flat_map(|(name, items)| options(&format!("--{name}"), items))
+        .collect()
+}
+
 fn node_bridges(network: &Network) -> Vec<String> {
     let pairs = network.elsewhere.iter();
     pairs
@@ -223,5 +276,8 @@ fn row(network: &Network) -> Vec<String> {
             .unwrap_or_default(),
         network.vms.to_string(),
         node_bridges(network).join(" "),
+        port_security::describe(network.security.as_ref())
+            .trim_start_matches(", ")
+            .to_owned(),
     ]
 }

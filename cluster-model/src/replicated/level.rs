@@ -21,6 +21,7 @@ mod workflows;
 use self::table::Leveled;
 pub use crate::feature_levels::AUDIT_TARGETS;
 use crate::feature_levels::HARDWARE_REVISION_5;
+pub use crate::feature_levels::PORT_SECURITY;
 pub use crate::feature_levels::TEMPLATES;
 pub use crate::feature_levels::UUID_LOOKUP;
 pub use crate::feature_levels::{

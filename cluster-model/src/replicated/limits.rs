@@ -13,7 +13,7 @@ mod tests;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-pub(crate) use self::device_options::check_disk_limits;
+pub(crate) use self::device_options::{check_disk_limits, check_port_security};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::NetworkBoot;
 pub use crate::replicated::state::parse_mac;

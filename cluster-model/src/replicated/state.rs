@@ -26,6 +26,7 @@ mod migrations;
 mod networks;
 mod nodes;
 pub(crate) mod operations;
+mod port_security;
 mod power_actions;
 mod preparation;
 mod qemu_config;
@@ -82,6 +83,9 @@ pub use self::migrations::{
 pub use self::networks::{Network, parse_mac};
 pub use self::nodes::{Absence, Liveness, MaintenanceState, MigrationSupport, Node, NodeFacts};
 pub use self::operations::Operations;
+pub use self::port_security::{
+    AddressRange, InvalidPortSecurity, PortDirection, PortGuard, PortRule, PortSecurity, Written,
+};
 pub use self::power_actions::{OneShotPowerAction, PowerAction, PowerRequests};
 pub use self::preparation::Preparation;
 pub use self::qemu_config::{

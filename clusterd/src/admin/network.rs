@@ -1,13 +1,14 @@
 //! API calls for named VM networks.
 
 pub(super) mod bridges;
+pub(super) mod security;
 
 use cluster_model::{Command, Network};
 use proto::admin as wire;
 use proto::admin::{Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};
 use tonic::Status;
 
-use super::error::not_found;
+use super::error::{invalid, not_found};
 use super::principal::Principal;
 use super::service::{AdminService, name, node_named, parse_change};
 use super::vm::spec::narrow;
@@ -22,12 +23,19 @@ impl AdminService {
         let (state, written) = (self.cluster_state()?, request.network.unwrap_or_default());
         let elsewhere = written.elsewhere.into_iter();
         let elsewhere = elsewhere.map(|(node, bridge)| Ok((node_named(&state, &node)?.id, bridge)));
+        let name = name(&written.name)?;
         let network = Network {
             bridge: written.bridge,
             elsewhere: elsewhere.collect::<Result<_, Status>>()?,
             vlan: written.vlan.map(narrow),
+            security: match (&written.security, state.networks.get(&name)) {
+                (None, Some(known)) => known.security.clone(),
+                (given, _) => security::parse("security", given.as_ref())?,
+            },
         };
-        let name = name(&written.name)?;
+        if network.bridge == proto::nat::BRIDGE && !network.security.is_empty() {
+            return Err(invalid(security::NOT_ON_NAT));
+        }
         let command = match (!request.remove).then_some(network) {
             Some(network) if request.create_only => {
                 let command = cluster_model::ConditionalCommand::AddNetwork { name, network };
@@ -57,6 +65,7 @@ impl AdminService {
             name: name.to_string(),
             bridge: network.bridge.clone(),
             vlan: network.vlan.map(u32::from),
+            security: security::describe(&network.security),
             elsewhere: network
                 .elsewhere
                 .iter()

@@ -140,6 +140,7 @@ impl AdminService {
             self.measure(disk)?;
         }
         self.check_spec(principal, (&spec, &disks), None)?;
+        super::network::security::accept(&state, principal.who(), None, &mut spec)?;
         if needs_blank_disks {
             test_guest::require_blank(&state, &disks)?;
         }

@@ -10,6 +10,7 @@ use super::executor::{Executor, copied_disks};
 use super::step_error::StepError;
 use crate::host::monitor_config;
 use crate::host::monitors::{CopyTargets, Monitor};
+use crate::host::port_security;
 
 impl Executor {
     /// Converts the devices in a VM's record to the monitor's format.
@@ -62,6 +63,11 @@ impl Executor {
         if self.state.shared_directories(vm).next().is_some()
             && let Err(error) = host.watchdog.armed().await
         {
+            wanted.problem = Some(error.to_string());
+        }
+        let new = monitor.name_new_taps(&mut wanted);
+        let reservation = port_security::prepare(&self.context.log, &host.monitors, vm, &new).await;
+        if let Err(error) = &reservation {
             wanted.problem = Some(error.to_string());
         }
         let decided = (vm.ownership.token, self.state.applied.0);

@@ -8,6 +8,7 @@ use host_util::failpoint::Tripped;
 use crate::host::broker::BrokerError;
 use crate::host::definitions::OwnerError;
 use crate::host::monitors::MonitorError;
+use crate::host::port_security::FilterError;
 use crate::host::san::SanError;
 use crate::host::watchdog::NotArmed;
 use crate::log::CommandError;
@@ -22,6 +23,8 @@ pub(super) enum StepError {
     Monitor(#[from] MonitorError),
     #[error("{0}")]
     Overloaded(MonitorError),
+    #[error("{0}")]
+    PortSecurity(#[from] FilterError),
     #[error("{0}")]
     Broker(#[from] BrokerError),
     #[error("cannot confirm the state with a quorum: {0}")]
@@ -115,6 +118,7 @@ impl StepError {
             | StepError::NotArmed(_)
             | StepError::Fetch(_)
             | StepError::San(_)
+            | StepError::PortSecurity(_)
             | StepError::Space(_)
             | StepError::BadTicket => FailureKind::Host,
         };

@@ -535,6 +535,7 @@ mod tests {
             let network = Network {
                 bridge: "br0".into(),
                 elsewhere: BTreeMap::new(),
+                security: Default::default(),
                 vlan,
             };
             state.networks.insert(name("lan"), network);

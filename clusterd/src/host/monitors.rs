@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 use self::directory::{client, private_directory};
 use self::spawn::{NoStatus, first_status};
 use super::confine::Confiner;
+use super::port_security::PortFilter;
 use super::process;
 use super::progress::Worker;
 use super::reserved_ports::ReservedPorts;
@@ -70,6 +71,7 @@ struct Inner {
     watches: Mutex<JoinSet<()>>,
     reserved_ports: OnceLock<ReservedPorts>,
     taps: RwLock<()>,
+    port_filter: PortFilter,
     condition: Mutex<condition::Condition>,
     are_all_known: OnceLock<()>,
 }
@@ -104,6 +106,7 @@ impl Monitors {
                 watches: Mutex::default(),
                 reserved_ports: OnceLock::new(),
                 taps: RwLock::default(),
+                port_filter: PortFilter::new(data_dir),
                 condition: Mutex::default(),
                 are_all_known: OnceLock::new(),
             }),
@@ -199,6 +202,10 @@ impl Monitors {
     /// The lock that keeps a repair of taps from undoing a change. Changes share it, since each VM has one at a time.
     pub(crate) fn tap_lock(&self) -> &RwLock<()> {
         &self.inner.taps
+    }
+
+    pub(crate) fn port_filter(&self) -> &PortFilter {
+        &self.inner.port_filter
     }
 
     pub fn confiner(&self) -> &Confiner {

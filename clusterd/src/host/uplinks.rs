@@ -190,6 +190,7 @@ mod tests {
         let link = |kind: &str, master, has_carrier| Link {
             index: 7,
             name: kind.into(),
+            alias: String::new(),
             kind: kind.into(),
             master,
             is_enabled: true,

@@ -472,6 +472,11 @@ impl NodeHandle {
         let supervised = member.clone();
         let can_resume = move || can_resume_disks(&supervised);
         self.spawn((host.broker.clone()).supervise(self.faults().clone(), can_resume));
+        self.spawn(crate::host::port_security::run(
+            log.clone(),
+            host.monitors.clone(),
+            self.faults().clone(),
+        ));
         self.spawn(crate::host::tap_repair::run(
             me.clone(),
             log.clone(),

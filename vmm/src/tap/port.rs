@@ -137,6 +137,7 @@ fn set_rate(nic: &MachineNic, mtu: u16) -> Result<(), PortError> {
 }
 
 /// The VLANs are hashed because an alias has at most 255 bytes. Another hash after an upgrade only attaches the tap once more.
+/// `clusterd` reads the MAC address from it, for port security.
 fn label(nic: &MachineNic) -> String {
     let mut hasher = DefaultHasher::new();
     (nic.vlan, &nic.trunks.0).hash(&mut hasher);

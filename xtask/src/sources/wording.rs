@@ -15,6 +15,7 @@ const EXEMPT: &[&str] = &[
     "replicated/cpu.rs",
     // Parse errors, which occur before a command exists.
     "replicated/cpu_options.rs",
+    "state/port_security.rs",
 ];
 
 /// The beginnings of literals that are never stored.

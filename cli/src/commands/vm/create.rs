@@ -73,6 +73,7 @@ pub struct CreateArgs {
     /// Add a network interface on a network (see `network list`) or a bridge, such as prod or br0,vlan=20. Can be repeated.
     ///
     /// The full form is `NAME[,MAC][,vlan=NUMBER][,mtu=BYTES][,model=virtio|e1000e][,link=down][,trunks=10,20-29][,rate=100Mbit/s]`.
+    /// For port security, add `guards=`, `addresses=` or `rules=`, with the lists of `network update`.
     /// In a cluster from `dev up`, a VM with firmware gets one on the network `nat` by default.
     #[arg(long, value_parser = devices::nic)]
     nic: Vec<Nic>,

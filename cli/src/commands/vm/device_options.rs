@@ -3,6 +3,7 @@
 use proto::admin::{DiskLimits, NicModel, NicSpec};
 
 use crate::output;
+use crate::port_security;
 use crate::value_error::ValueError;
 
 /// The endings of a rate in bits. Others are bytes.
@@ -86,19 +87,30 @@ pub(super) fn set_nic_option(nic: &mut NicSpec, option: &str) -> Result<(), Valu
             let model = NicModel::of_word(word);
             nic.set_model(model.ok_or(ValueError::Property("model", "virtio or e1000e"))?);
         }
+        (list, items) if port_security::LISTS.contains(&list) => {
+            port_security::set(nic.security.get_or_insert_default(), list, items);
+        }
         (other, _) => return Err(ValueError::UnknownNicOption(other.into())),
     }
     Ok(())
 }
 
-/// Splits a device's options at commas, except for those inside a list of VLANs.
+/// Splits a device's options at commas, except for those inside a list of VLANs or of port security.
 pub(super) fn split_options(text: &str) -> Vec<String> {
     let mut options: Vec<String> = Vec::new();
     for part in text.split(',') {
         // `4094-4094` is the longest range, and shorter than any MAC address.
         let is_range = part.len() <= 9 && part.bytes().all(|it| it.is_ascii_digit() || it == b'-');
+        // An option without a name is otherwise the MAC address.
+        let is_item = !part.contains('=')
+            && cluster_model::parse_mac(&user_text::mac::with_colons(part)).is_none();
+        let continues = |last: &str| match last.split_once('=') {
+            Some(("trunks", _)) => is_range,
+            Some((name, _)) => is_item && port_security::LISTS.contains(&name),
+            None => false,
+        };
         match options.last_mut() {
-            Some(last) if is_range && last.starts_with("trunks=") => *last += &format!(",{part}"),
+            Some(last) if continues(last.as_str()) => *last += &format!(",{part}"),
             _ => options.push(part.to_owned()),
         }
     }

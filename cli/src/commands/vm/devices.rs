@@ -257,12 +257,15 @@ pub(super) async fn require_device_options(
     Ok(())
 }
 
-/// Refuses the options of format level 4 that an older node would silently drop.
+/// Refuses the options of format level 4 and later that an older node would silently drop.
 pub(super) async fn require_level_4_options(
     connection: &mut Connection,
     spec: &VmSpec,
 ) -> Result<(), CliError> {
     const LEVEL: u32 = 4;
+    for nic in &spec.nics {
+        crate::port_security::require_level(connection, nic.security.as_ref()).await?;
+    }
     let option = match &spec.boot {
         Some(Boot::Disk(pc)) if pc.agent_timeout_s() != 0 => "the agent timeout",
         Some(Boot::Disk(pc)) if pc.compute.is_some_and(|it| it != Default::default()) => {
@@ -417,6 +420,7 @@ pub(super) fn describe_nic(nic: &NicSpec) -> String {
         nic.model(),
         if nic.link_down() { ", link down" } else { "" }
     ) + &describe_trunks_and_rate(nic)
+        + &crate::port_security::describe(nic.security.as_ref())
 }
 
 #[cfg(test)]
@@ -462,5 +466,11 @@ mod tests {
             ("52:54:00:00:00:01", "in lan, VLAN 20, e1000e")
         );
         assert!(nic("lan,tag=20").is_err());
+        let text =
+            "lan,guards=mac,ip,addresses=10.0.0.5,fd00::5,52:54:00:00:00:01,rules=allow icmp,deny";
+        assert_eq!(
+            describe_nic(&nic(text).unwrap().spec),
+            "in lan, virtio, guards mac; ip, addresses 10.0.0.5; fd00::5, rules allow icmp; deny"
+        );
     }
 }

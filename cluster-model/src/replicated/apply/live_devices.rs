@@ -24,6 +24,15 @@ impl ClusterState {
         wanted: &Definition,
         asked: &[NicSpec],
     ) -> Result<(), Rejection> {
+        // The host enforces port security without the monitor, so it changes at once for every kind of VM.
+        for nic in &mut vm.spec.nics {
+            let mut nics = wanted.spec.nics.iter();
+            if let Some(new) =
+                nics.find(|it| it.bridge == nic.bridge && it.mac.eq_ignore_ascii_case(&nic.mac))
+            {
+                nic.security.clone_from(&new.security);
+            }
+        }
         if self.level < LIVE_DEVICE_OPTIONS || vm.pc().is_none() || wanted.spec.boot.pc().is_none()
         {
             return Ok(());
@@ -43,7 +52,10 @@ impl ClusterState {
             };
             // A new rate or trunk is not worth unplugging the NIC, so it is refused while the VM is busy.
             let may_wait = (new.rate_bytes_s, &new.trunks) == (nic.rate_bytes_s, &nic.trunks);
-            let waits = asked.replug || (is_busy && may_wait);
+            // A tap that moved late, or failed to move, would be on one network with the rules of another.
+            let needs_new_tap = new.bridge != nic.bridge
+                && (self.has_port_security(nic) || self.has_port_security(new));
+            let waits = asked.replug || (is_running && needs_new_tap) || (is_busy && may_wait);
             if !waits {
                 has_changed |= std::mem::replace(nic, new.clone()) != *new;
             }
@@ -60,7 +72,7 @@ impl ClusterState {
 mod tests {
     use crate::ids::{NodeId, VmId};
     use crate::replicated::command::Command;
-    use crate::replicated::state::{DiskLimits, NicSpec, VlanSet, VmSpec};
+    use crate::replicated::state::{DiskLimits, NicSpec, PortGuard, VlanSet, VmSpec};
     use crate::testing::{World, disk, pc, qemu};
 
     fn running() -> (World, VmId) {
@@ -117,6 +129,23 @@ mod tests {
         world.done(change(&world, vm, |nic, _| nic.bridge = "br1".into()));
         assert_eq!(world.vm(vm).spec.nics, nics);
         assert_eq!(world.vm(vm).wanted().spec.nics[0].bridge, "br1");
+    }
+
+    #[test]
+    fn port_security_changes_at_once_and_keeps_a_tap_on_its_network() {
+        let (mut world, vm) = running();
+        world.done(change(&world, vm, |nic, _| {
+            nic.security.guards.extend(PortGuard::ALL)
+        }));
+        let nics = world.vm(vm).spec.nics.clone();
+        assert!(world.vm(vm).pending.is_none() && !nics[0].security.is_empty());
+        world.done(change(&world, vm, |nic, _| {
+            (nic.bridge, nic.security) = ("br1".into(), Default::default());
+        }));
+        assert_eq!(world.vm(vm).spec.nics, nics);
+        world.refused(change(&world, vm, |nic, _| {
+            nic.security.rules = vec!["deny".parse().unwrap(); 33];
+        }));
     }
 
     #[test]

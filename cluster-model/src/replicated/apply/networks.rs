@@ -4,6 +4,7 @@ use super::specs::{bad, check_bridge, check_vlan};
 use super::{Applied, Entry};
 use crate::ids::{Name, NodeId};
 use crate::replicated::event::{Object, Severity};
+use crate::replicated::limits::check_port_security;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{ClusterState, Network, Vm};
@@ -88,6 +89,7 @@ impl ClusterState {
             check_bridge("bridge", bridge)?;
         }
         check_bridge("bridge", &network.bridge)?;
+        check_port_security("security", &network.security)?;
         check_vlan("vlan", network.vlan)
     }
 

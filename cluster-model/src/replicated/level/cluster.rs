@@ -25,7 +25,7 @@ levels! {
         qemu = DISK_BOOTS,
     }
     struct Why = FIRST { rule, inputs }
-    struct Network = DAILY_VERBS { bridge, elsewhere, vlan }
+    struct Network = DAILY_VERBS { bridge, elsewhere, vlan, security = PORT_SECURITY }
     struct Quota = TEAMS { vcpus, memory_mib, storage_bytes, priority_max }
     struct Team = TEAM_ISOLATION { networks, vlans, volumes }
     struct Settings = FIRST {

@@ -12,7 +12,15 @@ use crate::replicated::state::{
     Readiness, Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange,
     SnapshotKind, VmChange, VmSpec, Volume,
 };
-use crate::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
+use crate::replicated::state::{
+    DiskLimits, NetworkBoot, PortGuard, PortSecurity, VlanSet, Written,
+};
+
+impl<T> super::table::Leveled for Written<T> {
+    fn min_level(&self) -> u32 {
+        PORT_SECURITY
+    }
+}
 
 impl super::table::Leveled for VlanSet {
     fn min_level(&self) -> u32 {
@@ -108,6 +116,11 @@ levels! {
         trunks = LIVE_DEVICE_OPTIONS,
         rate_bytes_s = LIVE_DEVICE_OPTIONS,
         replug = LIVE_DEVICE_OPTIONS,
+        security = PORT_SECURITY,
+    }
+    struct PortSecurity = PORT_SECURITY { guards, addresses, rules, set_by_team }
+    enum PortGuard {
+        Mac = PORT_SECURITY, Ip = PORT_SECURITY, Dhcp = PORT_SECURITY, Router = PORT_SECURITY,
     }
     struct DiskLimits = LIVE_DEVICE_OPTIONS {
         iops, read_iops, write_iops, bytes_s, read_bytes_s, write_bytes_s,

@@ -1,9 +1,9 @@
-//! Checks I/O limits and VLAN trunks.
+//! Checks I/O limits, VLAN trunks and port security.
 
 use std::ops::RangeInclusive;
 
 use super::{OutOfLimits, VLANS, out, within};
-use crate::replicated::state::{Boot, Bus, DiskSpec, NicSpec};
+use crate::replicated::state::{Boot, Bus, DiskSpec, NicSpec, PortSecurity};
 use crate::text::text;
 
 /// A disk's request limit. Below it, a full queue of requests exceeds the guest's timeouts.
@@ -47,8 +47,17 @@ pub(crate) fn check_disk_limits(
     Ok(())
 }
 
-/// Checks the rate and the trunk of NIC number `number`.
+pub(crate) fn check_port_security(field: &str, security: &PortSecurity) -> Result<(), OutOfLimits> {
+    let max = PortSecurity::ITEMS_MAX;
+    if security.addresses.len().max(security.rules.len()) > max {
+        return out(field, text!(PortSecurityTooLarge, max));
+    }
+    Ok(())
+}
+
+/// Checks the port security, the rate and the trunk of NIC number `number`.
 pub(super) fn check_nic(boot: &Boot, number: usize, nic: &NicSpec) -> Result<(), OutOfLimits> {
+    check_port_security(&format!("nics[{number}].security"), &nic.security)?;
     if let Some(rate) = nic.rate_bytes_s {
         let field = format!("nics[{number}].rate_bytes_s");
         if boot.pc().is_none() {

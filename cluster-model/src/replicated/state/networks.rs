@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::port_security::PortSecurity;
+use super::qemu_config::is_default;
 use crate::ids::NodeId;
 
 /// A bridge of each node, or a VLAN on it.
@@ -15,6 +17,9 @@ pub struct Network {
     pub elsewhere: BTreeMap<NodeId, String>,
     /// The guests' VLAN (IEEE 802.1Q); `None` passes frames unchanged.
     pub vlan: Option<u16>,
+    /// Applies to every NIC on the network.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub security: PortSecurity,
 }
 
 impl Network {

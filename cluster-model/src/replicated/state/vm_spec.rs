@@ -10,6 +10,7 @@ use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
 use super::hotplug::{Device, Hotplug};
 use super::identity::VmUuid;
+use super::port_security::PortSecurity;
 use super::power_actions::PowerRequests;
 use super::qemu_config::{NicModel, QemuConfig, is_default};
 use super::scheduling::SchedulingPolicy;
@@ -54,6 +55,9 @@ pub struct NicSpec {
     /// hot-plugging or the next start. `apply` clears the flag.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replug: bool,
+    /// Applies in addition to the network's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub security: PortSecurity,
 }
 
 impl NicSpec {

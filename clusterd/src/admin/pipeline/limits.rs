@@ -6,7 +6,7 @@ use cluster_model::access::TAGS_MAX;
 use cluster_model::replicated::limits::{
     CDROMS, CLOUD_INIT_BYTES_MAX, NICS_MAX, NOTES_BYTES_MAX, PATH_BYTES_MAX,
 };
-use cluster_model::replicated::state::San;
+use cluster_model::replicated::state::{PortSecurity, San};
 use prost_reflect::{Kind, MessageDescriptor};
 use tonic::{Code, Status};
 
@@ -48,6 +48,7 @@ fn elements_max(message: &str, field: &str) -> usize {
         ("VmSpec", "nics") => NICS_MAX,
         ("VmSpec" | "TokenCreateRequest", "tags") => TAGS_MAX,
         ("VmCloneRequest", "tags") => TAGS_MAX,
+        ("PortSecurity", _) => PortSecurity::ITEMS_MAX,
         ("DiskBoot", "cdroms") => CDROMS,
         ("San", "luns") => San::LUNS_MAX,
         ("San", "adapters") => San::ADAPTERS_MAX,

@@ -11,6 +11,7 @@ use tonic::Status;
 use super::{mac_addresses, printable, san, scheduling_policy, spec, test_guest, validation};
 use crate::admin::access::{teams, user_data};
 use crate::admin::error::{invalid, redefinition_rejected};
+use crate::admin::network::security;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, vm_named};
 use crate::admin::views;
@@ -115,6 +116,7 @@ impl AdminService {
         // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
         written.nic_slots.clear();
         mac_addresses::assign(state, &mut written);
+        security::keep(&mut written, &before.spec);
         san::complete(&mut written, Some(&before.spec));
         spec::generate_cloud_init(&mut written)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&written);
@@ -135,6 +137,7 @@ impl AdminService {
         let new = state.new_disks(vm.id, &disks);
         printable::check(&spec, &new, Some(&before.spec))?;
         self.check_spec(principal, (&spec, &new), Some(&before.spec))?;
+        security::accept(state, principal.who(), Some(&before.spec), &mut spec)?;
         // Existing disks were not validated. If one is removed before this applies, it must not be recreated from its
         // unchecked source.
         for disk in disks.iter_mut().filter(|disk| !new.contains(disk)) {

@@ -5,7 +5,7 @@ mod description;
 use std::collections::BTreeSet;
 
 use cluster_model::replicated::limits::{NICS_MAX, QEMU_DISKS_MAX, parse_mac};
-use cluster_model::replicated::state::{HardwareRevision, San};
+use cluster_model::replicated::state::{HardwareRevision, PortGuard, San};
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, DiskSource, DiskSpec, HotGuest, Name, NicSpec,
     OnEnd, OnIsolation, QemuConfig, Transport, VmChange, VmId, VmSpec, VmUuid,
@@ -18,6 +18,7 @@ pub(in crate::admin) use self::description::{describe, omit_identity};
 pub use self::description::{of, of_vm, transport_of};
 use super::device_options;
 use crate::admin::error::{invalid, name, status};
+use crate::admin::network::security;
 
 /// The default priority.
 const PRIORITY: u32 = 500;
@@ -68,6 +69,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         .map_err(|error| invalid(format!("uuid: {error}")))?;
     let mut nic_slots = spec.nic_slots.into_iter().map(slot);
     let mut trunks = device_options::parse_trunks(&spec.nics)?.into_iter();
+    let mut securities = security::parse_nics(&spec.nics)?.into_iter();
     let nic = |nic: wire::NicSpec| NicSpec {
         model: nic.model().into(),
         vlan: nic.vlan.map(narrow),
@@ -76,6 +78,7 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         trunks: trunks.next().unwrap_or_default(),
         rate_bytes_s: nic.rate_bytes_s.filter(|rate| *rate != 0),
         replug: false,
+        security: securities.next().unwrap_or_default(),
         slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,
@@ -398,6 +401,13 @@ pub(super) fn keep_notes_and_cloud_init(spec: &mut wire::VmSpec, current: &VmSpe
 pub(in crate::admin) fn forget_identity(spec: &mut wire::VmSpec) {
     for nic in &mut spec.nics {
         nic.mac.clear();
+        // Without its addresses, the copy stays confined until it gets its own.
+        if let Some(security) = &mut nic.security
+            && !security.addresses.is_empty()
+        {
+            security.addresses.clear();
+            security.guards.push(PortGuard::Ip.word().to_owned());
+        }
     }
     // A static address belongs to the original.
     if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot

@@ -10,6 +10,7 @@ use super::{Executor, copied_disks};
 use crate::agent::step_error::StepError;
 use crate::host::monitor_config::{self, Incoming};
 use crate::host::monitors::{self, Monitor};
+use crate::host::port_security;
 
 /// The time for a monitor to report its migration statistics before it is stopped.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
@@ -54,6 +55,7 @@ impl Executor {
             incoming,
         )?;
         let monitors = self.context.host.monitors.clone();
+        let rules = port_security::prepare(&self.context.log, &monitors, vm, &file.nics).await?;
         let connection = vm.pc().filter(|pc| !pc.san.is_empty()).map(|pc| {
             let ports = vm.virtual_ports(migration.is_some());
             self.san.clone().connect(pc.san.luns.clone(), ports)
@@ -61,7 +63,7 @@ impl Executor {
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
         self.building = Some(host_util::spawn(async move {
-            let _reserved = port;
+            let _reserved = (port, rules);
             // A destination is ready only once its monitor exists, so no memory is sent unless it has every LUN.
             if let Some(connection) = connection {
                 file.set_lun_devices(connection.await?);

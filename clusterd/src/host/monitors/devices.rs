@@ -39,6 +39,26 @@ impl Monitor {
         }))
     }
 
+    fn lacks(&self, device: Option<Device>) -> bool {
+        let mut open = self.devices().into_iter().flatten();
+        device.is_some_and(|device| open.all(|(it, _)| it != device))
+    }
+
+    /// Names the taps of the NICs that [`Monitors::set_devices`] will add, and returns those NICs.
+    pub(crate) fn name_new_taps(&self, wanted: &mut MachineDevices) -> Vec<MachineNic> {
+        let mut new = Vec::new();
+        for nic in wanted
+            .nics
+            .iter_mut()
+            .filter(|nic| self.lacks(nic.device()))
+        {
+            // An earlier attempt may have created a tap that is in use by now.
+            nic.tap = format!("bt{:08x}h", rand::random::<u32>());
+            new.push(nic.clone());
+        }
+        new
+    }
+
     /// Starts copying the disks to `targets`.
     pub(crate) async fn copy_disks(
         &self,
@@ -100,22 +120,24 @@ impl Monitors {
 
     /// Passes the files and taps of new devices to a monitor. `wanted.problem` keeps the first error.
     async fn pass_devices(&self, monitor: &Monitor, wanted: &mut MachineDevices) {
-        let open = monitor.devices().into_iter().flatten();
-        let open: Vec<Device> = open.map(|(device, _)| device).collect();
-        let is_new = |device: Option<Device>| device.is_some_and(|it| !open.contains(&it));
-        for disk in wanted.disks.iter().filter(|disk| is_new(disk.device())) {
+        for disk in wanted
+            .disks
+            .iter()
+            .filter(|disk| monitor.lacks(disk.device()))
+        {
             let passed = monitor.hand_over(&disk.volume, &disk.path).await;
             wanted.problem = wanted
                 .problem
                 .take()
                 .or(passed.err().map(|error| error.to_string()));
         }
-        for nic in wanted.nics.iter_mut().filter(|nic| is_new(nic.device())) {
-            // An earlier attempt may have created a tap that is in use by now.
-            nic.tap = format!("bt{:08x}h", rand::random::<u32>());
+        for nic in wanted.nics.iter().filter(|nic| monitor.lacks(nic.device())) {
+            // The monitor will refuse the NIC, whose port security may be missing.
+            if wanted.problem.is_some() {
+                break;
+            }
             let error = self.pass_tap(monitor, nic).await.err();
-            let problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
-            wanted.problem = wanted.problem.take().or(problem);
+            wanted.problem = error.map(|it| it.to_string().trim_start_matches("vmm: ").to_owned());
         }
     }
 

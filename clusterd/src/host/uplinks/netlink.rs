@@ -19,6 +19,7 @@ const REPLY_BYTES: usize = 64 << 10;
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
+    pub(crate) alias: String,
     /// The type of a virtual device, such as `bond`; empty for hardware.
     pub(crate) kind: String,
     /// The index of its bridge or bond.
@@ -82,6 +83,7 @@ fn parse_link(body: &[u8]) -> Option<Link> {
     for (kind, value) in attributes(body.get(INTERFACE_BYTES..)?) {
         match kind {
             libc::IFLA_IFNAME => link.name = text(value),
+            libc::IFLA_IFALIAS => link.alias = text(value),
             libc::IFLA_MASTER => link.master = u32_at(value, 0),
             libc::IFLA_LINKINFO => {
                 let kind = attributes(value).find(|(kind, _)| *kind == libc::IFLA_INFO_KIND);

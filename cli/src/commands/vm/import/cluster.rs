@@ -206,6 +206,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         link_down: nic.link_down.then_some(true),
         trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
         rate_bytes_s: nic.rate_bytes_s,
+        security: None,
     };
     VmSpec {
         vcpus: vm.vcpus,

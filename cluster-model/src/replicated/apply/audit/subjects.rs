@@ -344,6 +344,9 @@ impl ClusterState {
         };
         it.show("bridge", &network.bridge);
         it.show("vlan", network.vlan);
+        if !network.security.is_empty() {
+            it.show("security", &network.security);
+        }
         for (node, bridge) in &network.elsewhere {
             it.show(&format!("bridges.{}", self.node_label(*node)), bridge);
         }

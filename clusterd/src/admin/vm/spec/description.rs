@@ -106,6 +106,7 @@ pub(in crate::admin) fn describe(
         link_down: nic.link_down.then_some(true),
         trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
         rate_bytes_s: nic.rate_bytes_s,
+        security: crate::admin::network::security::describe(&nic.security),
         model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {

@@ -1,0 +1,94 @@
+//! Converts port security between the API and the replicated state, and checks who may set it.
+
+use std::str::FromStr;
+
+use cluster_model::replicated::state::{InvalidPortSecurity, PortGuard, PortSecurity};
+use cluster_model::{CallerIdentity, ClusterState, NicSpec, NodeId, VmSpec};
+use proto::admin as wire;
+use tonic::{Code, Status};
+
+use crate::admin::error::{invalid, status};
+
+pub(super) const NOT_ON_NAT: &str = "the NAT network has no port security; use a bridge";
+
+/// Parses the value of `field`.
+pub(in crate::admin) fn parse(
+    field: &str,
+    written: Option<&wire::PortSecurity>,
+) -> Result<PortSecurity, Status> {
+    let Some(written) = written else {
+        return Ok(PortSecurity::default());
+    };
+    Ok(PortSecurity {
+        guards: parse_list::<PortGuard>(field, "guards", &written.guards)?
+            .into_iter()
+            .collect(),
+        addresses: parse_list(field, "addresses", &written.addresses)?,
+        rules: parse_list(field, "rules", &written.rules)?,
+        set_by_team: false,
+    })
+}
+
+fn parse_list<T: FromStr<Err = InvalidPortSecurity>>(
+    field: &str,
+    list: &str,
+    texts: &[String],
+) -> Result<Vec<T>, Status> {
+    let parse = |(number, text): (usize, &String)| {
+        text.parse::<T>()
+            .map_err(|why| invalid(format!("{field}.{list}[{number}]: {why}")))
+    };
+    texts.iter().enumerate().map(parse).collect()
+}
+
+/// Parses the port security of each NIC.
+pub(in crate::admin) fn parse_nics(nics: &[wire::NicSpec]) -> Result<Vec<PortSecurity>, Status> {
+    let nics = nics.iter().enumerate();
+    nics.map(|(number, nic)| parse(&format!("nics[{number}].security"), nic.security.as_ref()))
+        .collect()
+}
+
+pub(in crate::admin) fn describe(security: &PortSecurity) -> Option<wire::PortSecurity> {
+    (!security.is_empty()).then(|| wire::PortSecurity {
+        guards: security
+            .guards
+            .iter()
+            .map(|it| it.word().to_owned())
+            .collect(),
+        addresses: security.addresses.iter().map(ToString::to_string).collect(),
+        rules: security.rules.iter().map(ToString::to_string).collect(),
+    })
+}
+
+/// Keeps the port security of the NICs for which a request leaves it unset, as every older client does.
+pub(in crate::admin) fn keep(spec: &mut wire::VmSpec, current: &VmSpec) {
+    for nic in spec.nics.iter_mut().filter(|nic| nic.security.is_none()) {
+        let same = current
+            .nics
+            .iter()
+            .filter(|it| it.mac.eq_ignore_ascii_case(&nic.mac));
+        let known = same.max_by_key(|it| it.bridge == nic.bridge);
+        nic.security = known.and_then(|it| describe(&it.security));
+    }
+}
+
+/// Checks that the caller may give a VM these NICs, and records who set their port security.
+pub(in crate::admin) fn accept(
+    state: &ClusterState,
+    who: &CallerIdentity,
+    before: Option<&VmSpec>,
+    spec: &mut VmSpec,
+) -> Result<(), Status> {
+    let is_unsupported = |nic: &NicSpec| {
+        !nic.security.is_empty() && state.port_of(nic, NodeId::default()).0 == proto::nat::BRIDGE
+    };
+    if spec.nics.iter().any(is_unsupported) {
+        return Err(invalid(NOT_ON_NAT));
+    }
+    state.check_team_ports(who, before, spec).map_err(|why| {
+        let message = format!("the token is limited to tags, so {why}");
+        status(Code::PermissionDenied, "E-DENIED", message)
+    })?;
+    spec.attribute_port_security(who, before);
+    Ok(())
+}
