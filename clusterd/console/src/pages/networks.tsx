@@ -1,5 +1,5 @@
 // The VM networks.
-import { Network as NetworkIcon, Pencil, Plus, Stethoscope, Trash2 } from "lucide-preact";
+import { Network as NetworkIcon, Pencil, Plus, Shield, Stethoscope, Trash2 } from "lucide-preact";
 import { call } from "../api/client";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
@@ -16,6 +16,7 @@ import { Menu, MenuItem } from "../ui/menu";
 import { Empty, Loaded, Notice } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { toast, toastError } from "../ui/toast";
+import { PortSecurityDialog, securityText } from "./port-security";
 
 type Network = Schema<"Network">;
 
@@ -24,6 +25,7 @@ const COLUMNS: Column<Network>[] = [
   { title: "Bridge", value: ({ bridge }) => bridge },
   { title: "VLAN", value: ({ vlan }) => vlan ?? NONE },
   { title: "Other bridges", cell: ({ elsewhere }) => <Tags tags={pairs(elsewhere)} /> },
+  { title: "Port security", value: ({ security }) => securityText(security) },
   { title: "VMs", kind: "number", value: ({ vms }) => vms },
   { title: "Actions", kind: "actions", cell: (network) => <Actions network={network} /> },
 ];
@@ -84,7 +86,19 @@ async function check(name: string) {
 }
 
 function Actions({ network }: { network: Network }) {
-  const { name } = network;
+  const { name, bridge, vlan, elsewhere } = network;
+  const secure = () =>
+    openDialog(
+      <PortSecurityDialog
+        subject={name}
+        operation="NetworkSet"
+        security={network.security}
+        command={(options) => clusterctl("network update", [name], options)}
+        save={(security) =>
+          call("NetworkSet", { path: { network: name }, body: { bridge, vlan, elsewhere, security } })
+        }
+      />,
+    );
   const remove = () =>
     confirm({
       title: `Remove ${name}`,
@@ -99,6 +113,9 @@ function Actions({ network }: { network: Network }) {
     <Menu small label={`Actions for ${name}`}>
       <MenuItem icon={Pencil} operation="NetworkSet" onClick={() => openDialog(<NetworkDialog network={network} />)}>
         Edit
+      </MenuItem>
+      <MenuItem icon={Shield} operation="NetworkSet" onClick={secure}>
+        Port security
       </MenuItem>
       <MenuItem icon={Stethoscope} onClick={() => check(name)}>
         Check bridges

@@ -27,6 +27,9 @@ pub const NETWORK: Named = Named {
         attribute("bridge", Kind::Text, "The Linux bridge that carries it on the nodes.").required().at("/bridge"),
         attribute("vlan", Kind::Number, "The VLAN of its guests.").at("/vlan"),
         attribute("node_bridges", Kind::Map, "The bridge on nodes that use another one, by node name.").at("/elsewhere"),
+        attribute("guards", Kind::Set, "Port security: any of `mac`, `ip`, `dhcp` and `router`.").at("/security/guards"),
+        attribute("allowed_addresses", Kind::List, "The only source addresses, subnets or ranges that a guest may use.").at("/security/addresses"),
+        attribute("rules", Kind::List, "Stateless rules, such as `deny out tcp remote-port 25`.").at("/security/rules"),
     ],
 };
 

@@ -1,11 +1,27 @@
-// The dialog that changes a network interface in place.
+// The dialogs that change a network interface in place.
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
+import { pairs } from "../../lib/format";
 import { FormDialog } from "../../ui/dialog";
 import { CheckField, FieldRow, NumberField, SelectField, TextField, useForm } from "../../ui/form";
+import { PortSecurityDialog } from "../port-security";
 import { useNetworks } from "./fields";
 import { parseRate, RateField, rateText } from "./limits";
 import { changeSpec, NIC_NAMES, optionsOf, pcOf, type Vm, wantedSpec } from "./model";
+
+export function NicSecurityDialog({ vm, mac }: { vm: Vm; mac: string }) {
+  const { nics } = wantedSpec(vm);
+  const nic = nics.find((it) => it.mac === mac);
+  return (
+    <PortSecurityDialog
+      subject={`${vm.name} on ${nic?.bridge ?? mac}`}
+      operation="VmSet"
+      security={nic?.security ?? null}
+      command={(options) => clusterctl("vm set", [vm.name], { "edit-nic": [mac, ...pairs(options)].join() })}
+      save={(security) => changeSpec(vm, { nics: nics.map((it) => (it === nic ? { ...it, security } : it)) })}
+    />
+  );
+}
 
 export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
   const spec = wantedSpec(vm);
@@ -37,6 +53,7 @@ export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
     mac: values.mac.trim(),
     mtu: Number(values.mtu) || null,
     model: values.model,
+    security: nic?.security,
   };
   const isPc = pcOf(spec) !== undefined;
   const isReplaced = changed.some((key) => key === "mac" || key === "mtu" || key === "model");

@@ -8,12 +8,13 @@ import { openDialog } from "../../ui/dialog";
 import { Card, Properties } from "../../ui/layout";
 import { Empty } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
+import { securityText } from "../port-security";
 import { ComputeCard } from "./compute";
 import { CloudInitCard } from "./cloud-init";
 import { Name, type Row, rowsOf } from "./device-rows";
 import { AddDiskDialog, AddNicDialog, CdDialog, DetachDiskDialog, GrowDiskDialog, RemoveNicDialog } from "./devices";
 import { EditDiskDialog } from "./edit-disk";
-import { EditNicDialog } from "./edit-nic";
+import { EditNicDialog, NicSecurityDialog } from "./edit-nic";
 import { DiskLimitsDialog, limitsText, rateText } from "./limits";
 import { BUS_NAMES, FIRMWARE_NAMES, NIC_NAMES, pcOf, type Vm, wantedSpec } from "./model";
 import { SanCard } from "./san";
@@ -195,6 +196,7 @@ function Nics({ vm }: { vm: Vm }) {
     },
     { title: "MAC address", cell: ({ device }) => <code>{device.mac}</code> },
     { title: "Model", cell: ({ device }) => NIC_NAMES[device.model] },
+    { title: "Security", cell: ({ device }) => securityText(device.security) },
     {
       title: "Limit",
       cell: ({ device }) => (device.rate_bytes_s ? `${rateText(device.rate_bytes_s, "Mbit/s")} Mbit/s` : NONE),
@@ -207,6 +209,9 @@ function Nics({ vm }: { vm: Vm }) {
           <>
             <Button small operation="VmSet" onClick={() => openDialog(<EditNicDialog vm={vm} mac={device.mac} />)}>
               Edit interface
+            </Button>
+            <Button small operation="VmSet" onClick={() => openDialog(<NicSecurityDialog vm={vm} mac={device.mac} />)}>
+              Port security
             </Button>
             <Button small operation="VmSet" onClick={() => openDialog(<RemoveNicDialog vm={vm} nic={device} />)}>
               Remove

@@ -86,6 +86,9 @@ pub fn nic() -> Block {
         attribute("mtu", Number, "The MTU that is advertised to the guest.").at("/mtu"),
         attribute("rate", Rate, "The limit in each direction, such as `100Mbit/s`.").at("/rate_bytes_s"),
         attribute("link_down", Bool, "Disconnect it.").default(false).at("/link_down"),
+        attribute("guards", Set, "Port security: any of `mac`, `ip`, `dhcp` and `router`.").at("/security/guards"),
+        attribute("allowed_addresses", List, "The only source addresses, subnets or ranges that a guest may use.").at("/security/addresses"),
+        attribute("rules", List, "Stateless rules, such as `deny out tcp remote-port 25`.").at("/security/rules"),
     ])
 }
 
