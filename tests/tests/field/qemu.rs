@@ -13,6 +13,7 @@ mod hotplug;
 mod kvmclock;
 mod limits;
 mod migration;
+mod port_security;
 mod probe;
 mod remotes;
 mod timeouts;

@@ -47,6 +47,8 @@ enum Part {
     Links,
     /// The guest's TCP throughput (root).
     Network,
+    /// The same with port security, beside none (root, nftables).
+    PortSecurity,
     /// How long after the end of its lease it stands still.
     Freeze,
     /// Its disk by NBD beside QEMU's own NFS client (root, nfs-ganesha, qemu-block-extra).
@@ -73,6 +75,9 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
             Part::Stream => stream::measure(result, args.rounds, args.downtime_ms).await,
             Part::Links => in_own_network(|| links::measure(result, args.rounds, args.downtime_ms)),
             Part::Network => in_own_network(|| network::measure(result, args.rounds)),
+            Part::PortSecurity => {
+                in_own_network(|| network::measure_port_security(result, args.rounds))
+            }
             Part::Freeze => freeze::measure(result, args.freezes).await,
             Part::Disk => in_own_network(|| disk::measure(result, args.rounds)),
         }?;

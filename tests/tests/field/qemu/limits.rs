@@ -13,7 +13,7 @@ use super::{VM, boot, cluster, fail_over, guest_finds};
 const ADDRESS: &str = "ifconfig eth0 10.77.0.2 netmask 255.255.255.0";
 const PING: &str = "ping -c 1 -W 1 10.77.0.1";
 
-fn in_lab(
+pub(super) fn in_lab(
     test: &str,
     setup: Setup,
     scenario: impl AsyncFnOnce(TestCluster) -> anyhow::Result<()>,
@@ -31,7 +31,7 @@ fn in_lab(
     })
 }
 
-fn run(line: &str) -> anyhow::Result<String> {
+pub(super) fn run(line: &str) -> anyhow::Result<String> {
     let output = std::process::Command::new("sh")
         .args(["-c", line])
         .output()?;

@@ -1,9 +1,12 @@
-//! The TCP throughput from the guest to its host, alternating with plain QEMU on a tap with offloads.
+//! The TCP throughput from the guest to its host, alternating with plain QEMU on a tap with offloads, or with port
+//! security.
 
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
+use cluster_model::replicated::state::PortSecurity;
+use host_util::testing::wait_until;
 use tests::figures;
 use tests::lab::SWITCH;
 use tests::linux::PROMPT;
@@ -26,6 +29,13 @@ async fn receive(listener: &TcpListener) -> anyhow::Result<f64> {
     Ok(SENT_MIB as f64 / began.elapsed().as_secs_f64())
 }
 
+fn send_command(listener: &TcpListener) -> anyhow::Result<String> {
+    let (port, blocks) = (listener.local_addr()?.port(), SENT_MIB * 4);
+    Ok(format!(
+        "nc 10.77.0.1 {port} -e dd if=/dev/zero bs=256k count={blocks} status=none"
+    ))
+}
+
 pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Result<()> {
     let options = format!("--memory 256 --nic {SWITCH}");
     let ours = BatonVm::boot(&pc::worker_image()?, &options, pc::READY).await?;
@@ -46,8 +56,7 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
     plain.wait_for(PROMPT).await?;
 
     let listener = TcpListener::bind("10.77.0.1:0").await?;
-    let (port, blocks) = (listener.local_addr()?.port(), SENT_MIB * 4);
-    let send = format!("nc 10.77.0.1 {port} -e dd if=/dev/zero bs=256k count={blocks} status=none");
+    let send = send_command(&listener)?;
     let (mut carried, mut native) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         carried.push(tokio::try_join!(receive(&listener), ours.cluster.shell(VM, &send))?.0);
@@ -55,5 +64,48 @@ pub async fn measure(result: &mut figures::Result, rounds: u32) -> anyhow::Resul
         native.push(tokio::try_join!(receive(&listener), plain.wait_for(PROMPT))?.0);
     }
     result.add_paired("network_over_native", &carried, "MiB/s", "QEMU", &native);
+    Ok(())
+}
+
+/// Measures one guest with and without all guards and a full list of rules, none of which matches.
+pub async fn measure_port_security(
+    result: &mut figures::Result,
+    rounds: u32,
+) -> anyhow::Result<()> {
+    let options = format!("--memory 256 --nic {SWITCH}");
+    let ours = BatonVm::boot(&pc::worker_image()?, &options, pc::READY).await?;
+    ours.cluster
+        .shell(VM, "worker pause 5000; ip addr add 10.77.0.2/24 dev eth0")
+        .await?;
+    let listener = TcpListener::bind("10.77.0.1:0").await?;
+    let send = send_command(&listener)?;
+    let rules = (1..=PortSecurity::ITEMS_MAX).map(|port| format!("deny tcp remote-port {port}"));
+    let on = format!(
+        "0,guards=all,addresses=10.77.0.2,rules={}",
+        rules.collect::<Vec<_>>().join(",")
+    );
+    let off = "0,guards=off,addresses=off,rules=off";
+    let (mut secured, mut open) = (Vec::<f64>::new(), Vec::<f64>::new());
+    for _ in 0..rounds {
+        for (edit, rates) in [(on.as_str(), &mut secured), (off, &mut open)] {
+            ours.cluster
+                .ctl(&["vm", "set", VM, "--edit-nic", edit])
+                .await?
+                .ended(0)?;
+            let is_applied = async || {
+                let tables = Command::new("nft").args(["list", "tables"]).output()?;
+                Ok((tables.stdout.is_empty() == (edit == off)).then_some(()))
+            };
+            wait_until("the rules change", is_applied).await?;
+            rates.push(tokio::try_join!(receive(&listener), ours.cluster.shell(VM, &send))?.0);
+        }
+    }
+    result.add_paired(
+        "port_security_over_none",
+        &secured,
+        "MiB/s",
+        "no port security",
+        &open,
+    );
     Ok(())
 }
