@@ -123,6 +123,13 @@ def test_malformed_json_is_refused(admin: Rest, body: bytes) -> None:
     assert error_of(admin.request("POST", "/v1/ha/arm", data=body, headers=JSON_TYPE))[0] == 400
 
 
+def test_the_token_and_role_are_checked_before_the_body(cluster: Cluster, admin: Rest) -> None:
+    viewer = admin.create_token("viewer", user="reader")["token"]
+    for token, expected in [("invalid", (401, "E-TOKEN")), (viewer, (403, "E-DENIED"))]:
+        response = cluster.rest(token=token).request("POST", "/v1/vms", data=b"{", headers=JSON_TYPE)
+        assert error_of(response) == expected
+
+
 def test_a_refused_body_does_not_break_the_connection(cluster: Cluster) -> None:
     client = cluster.anonymous()
     statuses = {

@@ -44,8 +44,12 @@ impl AdminService {
         message: &'r dyn Targeted,
     ) -> BoxFuture<'r, Result<Admitted, Status>> {
         Box::pin(async move {
+            let is_role_check = head.extensions().get::<web::RoleCheck>().is_some();
             let authenticated = Authenticated::new(self, name, head).await?;
             let permitted = authenticated.check_role(message.target())?;
+            if is_role_check {
+                return Err(Status::ok(""));
+            }
             let validated = permitted.validate(message)?;
             validated.check_scope().await
         })

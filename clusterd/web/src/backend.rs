@@ -17,6 +17,10 @@ pub enum Origin {
     SignIn(SocketAddr),
 }
 
+/// A request extension that ends a call after the check of its caller's token and role, with the status OK and no reply.
+#[derive(Clone, Copy, Debug)]
+pub struct RoleCheck;
+
 /// The node, as the HTTPS server sees it.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {

@@ -12,7 +12,7 @@ use proto::admin::{SessionGetRequest, SessionView};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::backend::{Backend, Origin};
+use crate::backend::{Backend, Origin, RoleCheck};
 use crate::error::ApiError;
 
 /// The largest reply. The exported plan of 10,000 VMs has about 10 MiB.
@@ -37,7 +37,22 @@ impl Client {
         path: &str,
         input: BoxStream<'static, Bytes>,
     ) -> Result<Response<Streaming<Bytes>>, ApiError> {
-        let mut request = Request::new(input);
+        self.start(path, Request::new(input)).await
+    }
+
+    /// Checks the caller's token and role for a call that takes one message, without making the call. `request` only
+    /// names the object for the audit record of a refusal.
+    pub(crate) async fn check_role(&self, path: &str, request: Vec<u8>) -> Result<(), ApiError> {
+        let mut request = Request::new(stream::iter([Bytes::from(request)]).boxed());
+        request.extensions_mut().insert(RoleCheck);
+        self.start(path, request).await.map(drop)
+    }
+
+    async fn start(
+        &self,
+        path: &str,
+        mut request: Request<BoxStream<'static, Bytes>>,
+    ) -> Result<Response<Streaming<Bytes>>, ApiError> {
         if let Some(authorization) = &self.authorization {
             let value = authorization
                 .parse()

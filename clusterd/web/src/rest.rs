@@ -67,6 +67,11 @@ async fn handle(
         return uploaded.map_err(|error| parsed.refusal(error));
     }
     let json = if endpoint.route.has_json_body() {
+        let target = request::target(endpoint, &path).encode_to_vec();
+        caller
+            .client
+            .check_role(&endpoint.grpc_path, target)
+            .await?;
         Some(body::json(&parts.headers, body).await?)
     } else {
         None

@@ -154,6 +154,23 @@ async fn each_stage_refuses_before_the_next_one_looks() {
 }
 
 #[tokio::test]
+async fn a_role_check_runs_no_handler() {
+    let rig = Rig::new().await;
+    for (token, expected) in [
+        ("unknown", Code::Unauthenticated),
+        ("viewer", Code::PermissionDenied),
+        ("operator", Code::Ok),
+    ] {
+        let mut request = by(token, creation("x", &["shop"], ""));
+        request.extensions_mut().insert(web::RoleCheck);
+        let ended = Admin::vm_create(&rig.api, request).await.unwrap_err();
+        assert_eq!(ended.code(), expected);
+    }
+    assert!(rig.api.state().vm_named(&name("x")).is_none());
+    assert_eq!(rig.refusals().len(), 2);
+}
+
+#[tokio::test]
 async fn refusals_are_audited_once_with_their_object() {
     let rig = Rig::new().await;
     let start = |vm: &str, skip_admission| VmStartRequest {

@@ -19,6 +19,9 @@ pub const WAIT_S: u32 = 30;
 /// The longest that `wait` blocks.
 pub const WAIT_S_MAX: u32 = 300;
 
+/// The values in a body: twice the longest valid list. Converting a value costs far more than parsing its JSON.
+const VALUES_MAX: usize = 32_768;
+
 /// A valid request.
 #[derive(Debug)]
 pub struct Parsed {
@@ -48,6 +51,10 @@ pub fn parse(
         warning: None,
     };
     if let Some(body) = body {
+        if count_values(body) > VALUES_MAX {
+            let message = format!("the body has more than {VALUES_MAX} values; shorten its lists");
+            return Err(ApiError::new(StatusCode::BAD_REQUEST, "E-LARGE", message));
+        }
         let hidden = if endpoint.body.is_empty() {
             endpoint.hidden()
         } else {
@@ -87,6 +94,27 @@ pub fn parse(
     let reason = parsed.read_query(endpoint, parts.uri.query().unwrap_or_default())?;
     parsed.read_headers(endpoint, &parts.headers, reason)?;
     Ok(parsed)
+}
+
+/// Builds a request that has only the valid path parameters.
+pub(super) fn target(endpoint: &Endpoint, path: &[String]) -> DynamicMessage {
+    let mut request = DynamicMessage::new(endpoint.method.input());
+    for ((name, fields), text) in endpoint.bound.iter().zip(path) {
+        let (message, field) = leaf(&mut request, fields);
+        if let Ok(value) = json::from_text(&field.kind(), text, name) {
+            message.set_field(field, value);
+        }
+    }
+    request
+}
+
+fn count_values(json: &Json) -> usize {
+    let nested: usize = match json {
+        Json::Array(elements) => elements.iter().map(count_values).sum(),
+        Json::Object(members) => members.values().map(count_values).sum(),
+        _ => 0,
+    };
+    nested + 1
 }
 
 impl Parsed {

@@ -57,6 +57,24 @@ fn every_call_has_a_route_or_a_reason() {
 }
 
 #[test]
+fn a_body_with_too_many_values_is_not_converted() {
+    let body = json!({"name": "x", "spec": {"nics": vec![json!({}); 40_000]}});
+    let refused = translate::<VmCreateRequest>("VmCreate", &[], Request::builder(), Some(body));
+    assert_eq!(refused.unwrap_err().code, "E-LARGE");
+}
+
+#[test]
+fn every_call_with_a_json_body_supports_the_role_check() {
+    for endpoint in ENDPOINTS.iter().filter(|it| it.route.has_json_body()) {
+        assert!(
+            !endpoint.method.is_client_streaming(),
+            "{}",
+            endpoint.route.id
+        );
+    }
+}
+
+#[test]
 fn gets_are_safe_and_request_fields_are_readable() {
     fn check(message: &MessageDescriptor) {
         for field in message.fields() {
