@@ -66,6 +66,15 @@ def test_a_browser_can_sign_in_and_read_stale_data(cluster: Cluster) -> None:
     assert cluster.browser().get("/v1/vms/web", stale_ok="true")["name"] == "web"
 
 
+def test_a_link_from_the_unix_socket_opens_a_read_only_session(cluster: Cluster) -> None:
+    link = cluster.ctl("--server", str(cluster.node("n1").socket), "ui")["url"]
+    browser = cluster.visitor()
+    assert browser.post("/v1/session", {"code": link.partition("code=")[2]})["role"] == "viewer"
+    assert browser.get("/v1/vms/web", stale_ok="true")["name"] == "web"
+    assert error_of(browser.request("POST", "/v1/vms/web/stop")) == (403, "E-DENIED")
+    assert browser.request("DELETE", "/v1/session").status_code == 204
+
+
 def test_a_sign_out_applies_at_once_and_spreads_when_the_quorum_returns(started: tuple[Cluster, Rest]) -> None:
     # This must remain the module's last test.
     cluster, browser = started

@@ -14,7 +14,7 @@ use proto::token::{normalize_bearer, parse_bearer};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
-use super::error::{invalid, status};
+use super::error::{invalid, name, status};
 use super::pipeline::{AuthenticationKey, digest};
 use crate::net::{Caller, Credential};
 
@@ -56,7 +56,10 @@ impl Principal {
             .get::<Caller>()
             .cloned()
             .ok_or_else(|| Status::unauthenticated("cannot identify the caller"))?;
-        let (who, credential) = who(&caller, request.metadata(), state, now_ms)?;
+        let (who, credential) = match request.extensions().get::<web::LocalViewer>() {
+            Some(viewer) => (local_viewer(&viewer.0)?, None),
+            None => who(&caller, request.metadata(), state, now_ms)?,
+        };
         let is_host_hook = matches!(caller.shown, Credential::Local { .. })
             && credential.is_none()
             && request.metadata().contains_key(super::HOST_HOOK);
@@ -307,6 +310,17 @@ fn who(
         Credential::Remote(_) | Credential::Nothing => CallerIdentity::Nobody,
     };
     Ok((who, None))
+}
+
+/// The identity of a console session that has no token. Other nodes see its forwarded calls as this node's own, which
+/// have the same role.
+fn local_viewer(user: &str) -> Result<CallerIdentity, Status> {
+    Ok(CallerIdentity::Bearer(cluster_model::Bearer {
+        token: String::new(),
+        user: name(user).or_else(|_| name("local"))?,
+        role: trust::Role::Viewer,
+        tags: BTreeSet::new(),
+    }))
 }
 
 fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<CallerIdentity, Status> {

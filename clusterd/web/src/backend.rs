@@ -21,6 +21,11 @@ pub enum Origin {
 #[derive(Clone, Copy, Debug)]
 pub struct RoleCheck;
 
+/// A request extension that gives the viewer role to this user of the node's Unix socket, who signed in while the
+/// cluster could not issue a token. Only this process can set an extension.
+#[derive(Clone, Debug)]
+pub struct LocalViewer(pub String);
+
 /// The node, as the HTTPS server sees it.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {

@@ -37,7 +37,10 @@ impl Caller {
             return Err(session_ended());
         }
         let caller = Caller {
-            client: client(shared, Origin::Client(peer(request)), Some(authorization)),
+            client: Client {
+                viewer: local_session.as_ref().and_then(|it| it.viewer.clone()),
+                ..client(shared, Origin::Client(peer(request)), Some(authorization))
+            },
             uses_cookie: sent.is_none(),
             local_session,
             shared: shared.clone(),
@@ -102,6 +105,7 @@ pub(crate) fn client(shared: &Shared, origin: Origin, authorization: Option<Stri
         backend: shared.backend.clone(),
         origin,
         authorization,
+        viewer: None,
         stale_ok: false,
     }
 }

@@ -12,7 +12,7 @@ use proto::admin::{SessionGetRequest, SessionView};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::backend::{Backend, Origin, RoleCheck};
+use crate::backend::{Backend, LocalViewer, Origin, RoleCheck};
 use crate::error::ApiError;
 
 /// The largest reply. The exported plan of 10,000 VMs has about 10 MiB.
@@ -25,6 +25,8 @@ pub struct Client {
     pub origin: Origin,
     /// The `authorization` metadata.
     pub authorization: Option<String>,
+    /// The identity of a caller who has no token.
+    pub viewer: Option<LocalViewer>,
     /// Whether reads may return state that no quorum confirms.
     pub stale_ok: bool,
 }
@@ -53,7 +55,9 @@ impl Client {
         path: &str,
         mut request: Request<BoxStream<'static, Bytes>>,
     ) -> Result<Response<Streaming<Bytes>>, ApiError> {
-        if let Some(authorization) = &self.authorization {
+        if let Some(viewer) = &self.viewer {
+            request.extensions_mut().insert(viewer.clone());
+        } else if let Some(authorization) = &self.authorization {
             let value = authorization
                 .parse()
                 .map_err(|_| ApiError::unauthenticated("the access token is malformed"))?;

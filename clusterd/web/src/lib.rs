@@ -48,7 +48,7 @@ mod spool;
 mod state;
 mod wording;
 
-pub use backend::{Backend, Origin, RoleCheck};
+pub use backend::{Backend, LocalViewer, Origin, RoleCheck};
 pub use forwarded::client_address;
 pub use rest::openapi;
 pub use server::{Options, Protocol, Server, StartError};

@@ -135,7 +135,7 @@ async fn redeem(shared: &Arc<Shared>, request: &Parts, code: String) -> Result<O
             let token = authorization.trim_start_matches("Bearer ");
             return start::with_token(shared, request, token).await;
         }
-        Some(Grant::LocalUser(user)) => proof.local_user = user,
+        Some(Grant::LocalUser(user)) => return start::as_local_user(shared, request, user).await,
         // A link's code has no dot.
         None if code.contains('.') => proof.handover = code,
         None => {

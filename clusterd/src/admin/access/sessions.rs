@@ -78,12 +78,13 @@ impl SessionsService {
         let is_voter = state
             .node_named(&self.node.name())
             .is_some_and(|node| node.role.may_lead());
-        let grant = match (principal.credential(), principal.who()) {
-            (Some(credential), _) => Grant::Token(credential.to_owned()),
-            (None, CallerIdentity::Local { .. }) if is_voter => {
-                Grant::LocalUser(principal.name(&request.actor))
-            }
-            (None, _) => {
+        // Without a quorum, the link opens a read-only session, which needs no token.
+        let is_local = matches!(principal.who(), CallerIdentity::Local { .. });
+        let may_vouch = is_local && (is_voter || self.admin.backend.confirm().await.is_err());
+        let grant = match principal.credential() {
+            Some(credential) => Grant::Token(credential.to_owned()),
+            None if may_vouch => Grant::LocalUser(principal.name(&request.actor)),
+            None => {
                 return Err(refused(
                     "on this node a sign-in link needs an access token; use a context, or run the command on a voter",
                 ));

@@ -311,6 +311,6 @@ fn wrong_password() -> Status {
 }
 
 fn no_leader() -> Status {
-    let message = "sign-in needs the cluster's leader, which this node cannot reach now; try again, or use another node. An access token, and `clusterctl` on a node, also work without a quorum";
+    let message = "sign-in needs the cluster's leader, which this node cannot reach now; try again, or use another node. An access token, and `clusterctl ui` on a node, also work without a quorum";
     status(Code::Unavailable, "E-NOQUORUM", message)
 }

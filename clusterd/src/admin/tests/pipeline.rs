@@ -171,6 +171,25 @@ async fn a_role_check_runs_no_handler() {
 }
 
 #[tokio::test]
+async fn a_local_viewer_reads_every_vm_and_changes_nothing() {
+    fn viewer<T>(request: T) -> Request<T> {
+        let mut request = local(request);
+        request
+            .extensions_mut()
+            .insert(web::LocalViewer("root".into()));
+        request
+    }
+    let rig = Rig::new().await;
+    let listed = Admin::vm_list(&rig.api, viewer(VmListRequest::default())).await;
+    assert_eq!(
+        listed.unwrap().into_inner().vms.len(),
+        rig.api.state().vms.len()
+    );
+    let refused = Admin::vm_create(&rig.api, viewer(creation("x", &[], ""))).await;
+    assert_eq!(code(&refused.unwrap_err()).1, "E-DENIED");
+}
+
+#[tokio::test]
 async fn refusals_are_audited_once_with_their_object() {
     let rig = Rig::new().await;
     let start = |vm: &str, skip_admission| VmStartRequest {

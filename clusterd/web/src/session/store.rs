@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::throttle::{ClientKey, Throttle};
+use crate::backend::LocalViewer;
 use crate::error::ApiError;
 
 /// Sessions on one node.
@@ -28,6 +29,7 @@ const USER_SESSIONS_MAX: usize = 32;
 #[derive(Clone)]
 pub struct Session {
     pub authorization: String,
+    pub viewer: Option<LocalViewer>,
     pub expires_at_ms: u64,
     pub signed_out: CancellationToken,
 }
@@ -39,6 +41,9 @@ pub struct Record {
     pub expires_at_ms: u64,
     /// The ID of a token that was created for this session, and is revoked with it.
     pub own_token: Option<String>,
+    /// Whether the session has no token, and acts as a [`LocalViewer`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_local_viewer: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -91,6 +96,7 @@ impl Sessions {
             .ok()?;
         (entry.record.expires_at_ms > now_ms).then(|| Session {
             authorization: String::from_utf8_lossy(plain).into_owned(),
+            viewer: (entry.record.is_local_viewer).then(|| LocalViewer(entry.record.user.clone())),
             expires_at_ms: entry.record.expires_at_ms,
             signed_out: entry.signed_out.clone(),
         })
@@ -210,6 +216,7 @@ mod tests {
             user: user.into(),
             expires_at_ms,
             own_token: None,
+            is_local_viewer: false,
         }
     }
 

@@ -9,7 +9,7 @@ use proto::admin::{SessionView, SignInReply, SignInRequest};
 use proto::token::{AccessToken, normalize_bearer, parse_bearer};
 
 use super::end;
-use crate::backend::Origin;
+use crate::backend::{LocalViewer, Origin};
 use crate::caller::{client, peer};
 use crate::error::ApiError;
 use crate::headers;
@@ -18,6 +18,9 @@ use crate::state::Shared;
 
 /// The longest session on one node.
 const LIFETIME_MS: u64 = 12 * 3_600_000;
+
+/// A session without a token cannot be revoked, so it is short.
+const VIEWER_LIFETIME_MS: u64 = 3_600_000;
 /// How long a sign-in with a token waits for the leader before it does without.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,9 +76,37 @@ pub async fn with_token(
             report_failure(request, &error.message);
         }
     })?;
-    let cookie = store_locally(shared, request, &view, &authorization, None).await?;
+    let cookie = store_locally(shared, request, &view, Some(&authorization), None).await?;
     let from = peer(request);
     tracing::info!(%from, user = view.user, role = view.role, "signed in on this node only");
+    Ok(Outcome::SignedIn(SignedIn {
+        view,
+        recovery_codes: Vec::new(),
+        cookie,
+    }))
+}
+
+/// Signs in a user of the node's Unix socket: as an admin or, without a quorum, as a viewer on this node.
+pub(super) async fn as_local_user(
+    shared: &Arc<Shared>,
+    request: &Parts,
+    user: String,
+) -> Result<Outcome, ApiError> {
+    let proof = SignInRequest {
+        local_user: user.clone(),
+        ..SignInRequest::default()
+    };
+    match with_proof(shared, request, proof).await {
+        Err(error) if error.code == "E-NOQUORUM" => {}
+        outcome => return outcome,
+    }
+    let from = peer(request);
+    let mut viewer = client(shared, Origin::Client(from), None);
+    viewer.viewer = Some(LocalViewer(user));
+    let mut view = viewer.session().await?;
+    view.expires_at_ms = shared.backend.wall_ms() + VIEWER_LIFETIME_MS;
+    let cookie = store_locally(shared, request, &view, None, None).await?;
+    tracing::info!(target: "audit", %from, actor = view.user, "signed in as a viewer on this node only");
     Ok(Outcome::SignedIn(SignedIn {
         view,
         recovery_codes: Vec::new(),
@@ -120,7 +151,7 @@ async fn accept(
     } else {
         // Below format level 4 the session is a plain token, and only this node's record says that it ends at sign-out.
         let (authorization, own) = (token.bearer(), Some(token.id.clone()));
-        store_locally(shared, request, &view, &authorization, own).await?
+        store_locally(shared, request, &view, Some(&authorization), own).await?
     };
     Ok(Outcome::SignedIn(SignedIn {
         view,
@@ -129,15 +160,18 @@ async fn accept(
     }))
 }
 
-/// Starts a session that only this node knows, and returns its `Set-Cookie` header.
+/// Starts a session that only this node knows, and returns its `Set-Cookie` header. Without `authorization`, the
+/// session is a [`LocalViewer`]'s.
 async fn store_locally(
     shared: &Arc<Shared>,
     request: &Parts,
     view: &SessionView,
-    authorization: &str,
+    authorization: Option<&str>,
     own_token: Option<String>,
 ) -> Result<String, ApiError> {
-    let token_id = parse_bearer(authorization).map_or("", |(id, _)| id);
+    let token_id = authorization
+        .and_then(parse_bearer)
+        .map_or("", |(id, _)| id);
     end_replaced(shared, request, token_id).await;
     let now_ms = shared.backend.wall_ms();
     let evicted = shared.sessions.make_room(&view.user, now_ms);
@@ -147,8 +181,11 @@ async fn store_locally(
         user: view.user.clone(),
         expires_at_ms,
         own_token,
+        is_local_viewer: authorization.is_none(),
     };
-    let value = shared.sessions.create(record, authorization)?;
+    let value = shared
+        .sessions
+        .create(record, authorization.unwrap_or_default())?;
     Ok(session::cookie(
         &value,
         expires_at_ms.saturating_sub(now_ms),
