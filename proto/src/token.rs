@@ -239,6 +239,32 @@ pub fn normalize_bearer(header: &str) -> String {
     }
 }
 
+/// Returns the ID of an access token or join token that is given whole, in an `authorization` header, or by its ID.
+pub fn id_of(text: &str) -> Option<String> {
+    const ID_DIGITS: usize = 20;
+    let text = text.trim().trim_start_matches("Bearer ");
+    let id = (AccessToken::parse(text).map(|token| token.id))
+        .or_else(|_| JoinToken::parse(text).map(|token| token.id))
+        .unwrap_or_else(|_| {
+            text.split('.')
+                .next()
+                .unwrap_or_default()
+                .to_ascii_lowercase()
+        });
+    (id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
+}
+
+/// Whether a text contains the start of a printed token of any kind.
+pub fn contains_token(text: &str) -> bool {
+    // Every token's JSON starts with `{"c`.
+    const ENCODED_START: &str = "eyJj";
+    text.match_indices(ENCODED_START).any(|(at, _)| {
+        [ACCESS, JOIN, PAIRING]
+            .iter()
+            .any(|prefix| text[..at].ends_with(*prefix))
+    })
+}
+
 /// Reads what [`AccessToken::bearer`] wrote.
 pub fn parse_bearer(header: &str) -> Option<(&str, Secret)> {
     let (id, secret) = header.strip_prefix("Bearer ")?.split_once('.')?;
@@ -288,6 +314,29 @@ mod tests {
     fn a_secret_is_not_shown() {
         let shown = format!("{:?}", token());
         assert!(!shown.contains(token().secret.expose()), "{shown}");
+    }
+
+    #[test]
+    fn a_pasted_token_is_recognized_and_yields_its_id() {
+        let token = AccessToken {
+            ca_sha256: "ab".repeat(32),
+            id: "0f".repeat(10),
+            secret: Secret::new(&[9; SECRET_BYTES]),
+        };
+        let line = token.line();
+        for text in [
+            format!(" {line}\n"),
+            format!("Bearer {line}"),
+            token.bearer(),
+            token.id.to_uppercase(),
+        ] {
+            assert_eq!(id_of(&text).as_ref(), Some(&token.id));
+        }
+        for text in ["", &line[..line.len() - 2], token.secret.expose()] {
+            assert_eq!(id_of(text), None);
+        }
+        assert!(contains_token(&format!("leaked: {line}")));
+        assert!(!contains_token("BT1.raw"));
     }
 
     #[test]

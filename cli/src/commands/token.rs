@@ -38,7 +38,7 @@ Examples:
     List,
     /// Revoke an access token immediately.
     Revoke {
-        /// The access token's ID.
+        /// The access token, or its ID.
         id: String,
     },
 }
@@ -104,6 +104,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Revoke { id } => {
+            // A whole token is neither printed nor sent, because an older node would log it.
+            let id = proto::token::id_of(&id).unwrap_or(id);
             let question = format!("Revoke token {id}? Its users lose access immediately.");
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);

@@ -9,6 +9,7 @@
 mod digest;
 mod exit;
 mod limits;
+mod pasted_tokens;
 mod recipient;
 mod redaction;
 mod schema;

@@ -16,7 +16,7 @@ pub enum Command {
     List,
     /// Revoke a join token.
     Revoke {
-        /// The join token's ID.
+        /// The join token, or its ID.
         id: String,
     },
 }
@@ -41,6 +41,8 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             }
         }
         Command::Revoke { id } => {
+            // A whole token is neither printed nor sent, because an older node would log it.
+            let id = proto::token::id_of(&id).unwrap_or(id);
             if !output::confirm(c.yes, &format!("Revoke join token {id}?"))? {
                 return Ok(ExitCode::FAILURE);
             }

@@ -105,6 +105,15 @@ fn already_a_member(member: &Node) -> Status {
     )
 }
 
+/// Parses a token or its ID. Any other text may be part of a secret, so it reaches neither the log nor the error.
+fn token_id(text: &str, list_command: &str) -> Result<String, Status> {
+    proto::token::id_of(text).ok_or_else(|| {
+        let message =
+            format!("there is no such token; give the whole token, or its ID from: {list_command}");
+        status(Code::NotFound, "E-NOTFOUND", message)
+    })
+}
+
 fn role(text: &str) -> Result<NodeRole, Status> {
     if text.is_empty() {
         return Ok(NodeRole::Voter);
@@ -212,7 +221,8 @@ impl AdminService {
         request: JoinTokenRevokeRequest,
     ) -> Result<Done, Status> {
         let change = parse_change(principal, request.change)?;
-        let command = Command::RevokeJoinToken { id: request.id };
+        let id = token_id(&request.id, "clusterctl node join-tokens list")?;
+        let command = Command::RevokeJoinToken { id };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
     }
@@ -288,7 +298,8 @@ impl AdminService {
         request: TokenRevokeRequest,
     ) -> Result<Done, Status> {
         let change = parse_change(principal, request.change)?;
-        let command = Command::RevokeAccessToken { id: request.id };
+        let id = token_id(&request.id, "clusterctl token list")?;
+        let command = Command::RevokeAccessToken { id };
         let (index, _) = self.propose(&change, command).await?;
         Ok(Done { log_index: index.0 })
     }

@@ -15,7 +15,7 @@ use super::schema;
 const CALL_IN_DIGEST_LEVEL: u32 = 3;
 
 /// A field holds a secret if its name ends with one of these.
-const SECRETS: [&str; 7] = [
+pub(super) const SECRETS: [&str; 7] = [
     "password",
     "secret",
     "token",

@@ -104,6 +104,7 @@ impl Progress {
         let (input, state) = (exit.method.input(), exit.service.state());
         exit.object = target.label();
         limits::check(&input, request)?;
+        super::pasted_tokens::check(&input, request)?;
         if exit.principal.narrowed_to().is_some() {
             exit.mentioned = redaction::mentioned_vms(&state, &input, request);
         }
