@@ -304,6 +304,9 @@ pub(crate) const OPTIONAL_CDS: u32 = 5;
 /// Volumes store records of their images, incomplete files and snapshots. Images can be repaired, moved and restored.
 pub const FILE_RECORDS: u32 = 5;
 
+/// An ended download forgets its URL's query, and a rejection omits the SMBIOS serial number.
+pub(crate) const DISCARDED_SECRETS: u32 = 5;
+
 /// A stopped VM is unlinked in place, by its preparation.
 pub(crate) const STOPPED_UNLINK: u32 = 5;
 

@@ -16,7 +16,7 @@ mod verification;
 use std::sync::Arc;
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
-use crate::feature_levels::BACKUP_HEALTH;
+use crate::feature_levels::{BACKUP_HEALTH, DISCARDED_SECRETS};
 use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, VolumeId};
 use crate::replicated::command::operations::{OperationCommand, Report};
 use crate::replicated::event::{Object, Severity};
@@ -480,6 +480,7 @@ impl ClusterState {
         self.record_verification(&operation, &ending, entry.at_ms);
         let wrote_backup = matches!(operation.task, Task::Backup { to: Some(_), .. });
         let at_ms = entry.at_ms;
+        let forgets_query = self.level >= DISCARDED_SECRETS;
         self.update_operation(id, |it| {
             it.needs_cleanup = wrote_backup && !succeeded && it.attempt > 0;
             it.runner = it.runner.filter(|_| it.needs_cleanup);
@@ -490,6 +491,9 @@ impl ClusterState {
             (it.files, it.source) = (Vec::new(), None);
             if let Task::Restore { options, .. } = &mut it.task {
                 options.key = None;
+            }
+            if forgets_query && let Task::CreateImage { source, .. } = &mut it.task {
+                source.forget_query();
             }
         });
         let vm = self.vm_of_operation(&operation);

@@ -227,7 +227,11 @@ fn network_in_use_keeps_its_vlan() {
 
 /// Creates a stopped VM after requesting a memory snapshot.
 fn remembered(is_saved: bool) -> (World, VmId, SnapshotId) {
-    let (mut world, vm) = running();
+    let (world, vm) = running();
+    remember(world, vm, is_saved)
+}
+
+fn remember(mut world: World, vm: VmId, is_saved: bool) -> (World, VmId, SnapshotId) {
     world.done(snapshot(
         vm,
         SnapshotChange::TakeWithMemory { name: name("s") },
@@ -284,6 +288,24 @@ fn resume_needs_memory_and_same_hardware() {
         let refused = world.refused(snapshot(vm, SnapshotChange::Resume { snapshot: id }));
         assert!(refused.to_string().contains(words), "{refused}");
         world.done(snapshot(vm, SnapshotChange::Revert { snapshot: id }));
+    }
+}
+
+#[test]
+fn a_refused_resume_hides_the_serial_number_from_level_5() {
+    for (level, is_shown) in [(4, true), (5, false)] {
+        let mut world = World::with_qemus(&[Some(qemu(10))]);
+        let spec = pc(|pc| pc.smbios_serial = Some("planted".into()));
+        let vm = world.running_with("a", spec, HERE);
+        let token = world.token(vm);
+        world.done(Command::DisksMade { vm, token });
+        let (mut world, vm, id) = remember(world, vm, true);
+        world.done(define(&world, vm, &["a"], |spec| spec.vcpus = 2));
+        world.state.level = level;
+        let refused = world.refused(snapshot(vm, SnapshotChange::Resume { snapshot: id }));
+        let text = refused.to_string();
+        assert!(text.contains("vcpus"), "{text}");
+        assert_eq!(text.contains("planted"), is_shown, "{text}");
     }
 }
 

@@ -9,7 +9,7 @@
 //! Saved memory contains the guest's view of its disks, so it can be resumed only once per revert. The log marks it
 //! as used before the guest can write. If the start fails after that, the VM boots instead.
 
-use crate::feature_levels::SNAPSHOT_LAYOUTS;
+use crate::feature_levels::{DISCARDED_SECRETS, SNAPSHOT_LAYOUTS};
 use crate::ids::{DiskId, Name, SnapshotId, VmId};
 use crate::replicated::apply::specs::bad;
 use crate::replicated::apply::{Applied, Entry};
@@ -66,6 +66,15 @@ impl Vm {
         }
         all.to_string()
     }
+}
+
+/// Hides the SMBIOS serial number, which can hold a cloud-init URL, in the result of [`Vm::hardware`].
+fn without_serial(hardware: &str) -> String {
+    let mut all: serde_json::Value = serde_json::from_str(hardware).unwrap_or_default();
+    if let Some(serial) = all.pointer_mut("/boot/smbios_serial") {
+        *serial = "(hidden)".into();
+    }
+    all.to_string()
 }
 
 impl ClusterState {
@@ -159,11 +168,16 @@ impl ClusterState {
             return bad("snapshot", problem);
         }
         if saved.hardware != known.hardware() {
+            let hardware = if self.level >= DISCARDED_SECRETS {
+                without_serial(&saved.hardware)
+            } else {
+                saved.hardware.clone()
+            };
             let problem = text!(
                 SnapshotHardwareChanged,
                 vm = known.name,
                 snapshot = snapshot.name,
-                hardware = saved.hardware
+                hardware
             );
             return bad("snapshot", problem);
         }

@@ -36,6 +36,14 @@ impl ImageSource {
         }
     }
 
+    /// Removes the part of the URL that may hold a secret.
+    pub(crate) fn forget_query(&mut self) {
+        let length = self.shown_url().map_or(0, str::len);
+        if let ImageSource::Url { url, .. } = self {
+            url.truncate(length);
+        }
+    }
+
     pub(super) fn vm(&self) -> Option<VmId> {
         match self {
             ImageSource::Disk { vm, .. } => Some(*vm),
