@@ -1,9 +1,10 @@
 //! Sends generated requests to every gRPC call and REST route, under every role, with and without tags.
 //!
-//! No answer may name a VM outside the caller's scope, no error, event or log may hold a secret, every request must be
+//! No answer may name a VM outside the caller's scope, no error, event, log or backup may hold a secret, every request must be
 //! answered, and the daemons' memory must stay bounded. `BATON_REQUEST_SEED` selects other requests.
 
 mod grpc;
+mod pasted_secrets;
 mod rest;
 mod values;
 
@@ -120,7 +121,32 @@ async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
             "clusterd grew from {before} to {after} MiB"
         );
     }
+    secrets.push(values::pasted_token());
+    check_cluster_backup(&cluster, &secrets).await?;
     secrets.extend([USER_DATA, HIDDEN_USER_DATA].map(String::from));
+    check_records(&cluster, &secrets).await
+}
+
+/// A backup has the whole state, including the replies to rejected commands.
+async fn check_cluster_backup(cluster: &TestCluster, secrets: &[String]) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("state.backup");
+    cluster
+        .does(&format!("cluster backup create --to {}", file.display()))
+        .await?;
+    let bytes = std::fs::read(file)?;
+    let text = String::from_utf8_lossy(&bytes);
+    ensure!(
+        text.contains("access_tokens"),
+        "the backup is not plain text"
+    );
+    let found = secrets.iter().find(|it| text.contains(it.as_str()));
+    ensure!(found.is_none(), "a cluster backup holds {found:?}");
+    Ok(())
+}
+
+/// Searches the events, the audit log and every log file.
+async fn check_records(cluster: &TestCluster, secrets: &[String]) -> anyhow::Result<()> {
     let mut api = cluster.api().await?.api;
     let request = AuditListRequest {
         limit: 4_096,

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use proto::token::{AccessToken, Secret};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -43,6 +44,10 @@ const ESSENTIAL: &str = "action backup change dry_run from id kind memory_mib mi
 /// Fields that are never set: they would start QEMU, keep a stream open, or expire the cluster's leases.
 const UNSET: &str = "start follow heartbeat_ms freeze_ms lost_ms settle_ms_min dirty_mib_s";
 
+/// Fields into which a token is sometimes pasted.
+const IDENTIFIERS: &str =
+    "backup id kind label migration name node object path reason snapshot tag user vm volume";
+
 /// The objects that requests can name, of both teams.
 pub struct Objects {
     pub folder: PathBuf,
@@ -59,6 +64,16 @@ pub struct Values<'o> {
     call: String,
     /// Whether the request has only plausible values, so that it gets past validation.
     is_plausible: bool,
+}
+
+/// A well-formed token that no cluster has issued.
+pub fn pasted_token() -> String {
+    let token = AccessToken {
+        ca_sha256: "ab".repeat(32),
+        id: "0f".repeat(10),
+        secret: Secret::from_text(SECRET),
+    };
+    token.line()
 }
 
 pub fn test_guest() -> Value {
@@ -157,7 +172,9 @@ impl<'o> Values<'o> {
         if field == "request_id" {
             return self.new_name();
         }
-        if self.is_odd() {
+        if lists(IDENTIFIERS, field) && self.is_odd() {
+            pasted_token()
+        } else if self.is_odd() {
             self.odd_text()
         } else {
             self.plausible_text(field)
