@@ -1,8 +1,9 @@
 //! Sends the cluster's alerts by mail.
 //!
-//! The webhook's tracker decides when an alert has been raised or resolved, and which node reports it. The outbox
+//! The webhook's tracker decides when an alert has been raised or resolved, and which node reports it. Each recipient's outbox
 //! batches these notifications and paces the mails.
 
+mod deliveries;
 mod outbox;
 
 use std::sync::{Arc, Mutex};
@@ -14,24 +15,21 @@ use host_util::lock::MutexExt;
 use proto::peer::PingRequest;
 use proto::peer::peer_client::PeerClient;
 
-use self::outbox::Outbox;
+use self::deliveries::Deliveries;
 use crate::admin::NodeBackend;
 use crate::faults::OptionalPart;
 use crate::member::{Member, NodeHandle};
-use crate::smtp::{self, Recipients, SendError};
+use crate::smtp::{self, Recipients};
 use crate::webhook::{self, tracker::Tracker};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One answer is enough, so a node of a large cluster asks only the first ones.
 const PINGS_MAX: usize = 32;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Fewer failed attempts, as during a restart of the server, are no fault.
-const FAILURES_TOLERATED: u32 = 3;
-
 /// Sends mail until it is dropped.
 pub(crate) async fn run(node: NodeHandle) {
-    let outbox = Mutex::new(Outbox::default());
-    tokio::join!(watch(&node, &outbox), deliver(&node, &outbox));
+    let deliveries = Mutex::new(Deliveries::default());
+    tokio::join!(watch(&node, &deliveries), deliver(&node, &deliveries));
 }
 
 /// The mail settings, if this node may have to send. Only such nodes have the key to the password.
@@ -41,22 +39,23 @@ fn settings(node: &NodeHandle) -> Option<(Arc<Member>, Arc<Mail>)> {
     Some((member, state.mail.clone().filter(|_| may_lead)?))
 }
 
-async fn watch(node: &NodeHandle, outbox: &Mutex<Outbox>) {
+async fn watch(node: &NodeHandle, deliveries: &Mutex<Deliveries>) {
     let backend = NodeBackend::new(node.clone());
     let mut tracker = Tracker::default();
     loop {
-        let Some((member, _)) = settings(node) else {
+        let Some((member, mail)) = settings(node) else {
             tracker = Tracker::default();
-            *outbox.locked() = Outbox::default();
+            *deliveries.locked() = Deliveries::default();
             tokio::time::sleep(CHECK_INTERVAL).await;
             continue;
         };
+        deliveries.locked().set_recipients(&mail.recipients);
         let (role, mut due) = webhook::observe(&backend, &member, &mut tracker).await;
         let reports_quorum = due.iter().any(|it| it.is_about_sender() && it.is_firing);
         if reports_quorum && reaches_earlier_voter(&member).await {
             due.retain(|it| !it.is_about_sender());
         }
-        outbox.locked().add(role, due, Instant::now());
+        deliveries.locked().add(role, &due, Instant::now());
         drop(member);
         tokio::time::sleep(webhook::check_interval(role)).await;
     }
@@ -78,46 +77,43 @@ async fn reaches_earlier_voter(member: &Member) -> bool {
     join_all(pings).await.contains(&Ok(true))
 }
 
-async fn deliver(node: &NodeHandle, outbox: &Mutex<Outbox>) {
+async fn deliver(node: &NodeHandle, deliveries: &Mutex<Deliveries>) {
     let mut last_used: Option<Arc<Mail>> = None;
     loop {
+        let fault = deliveries.locked().fault();
+        node.faults().set(OptionalPart::Mail, fault);
         tokio::time::sleep(CHECK_INTERVAL).await;
         let mail = settings(node).map(|(_, mail)| mail);
+        if let Some(mail) = &mail {
+            deliveries.locked().set_recipients(&mail.recipients);
+        }
         if mail != last_used {
             let ca_pem = mail.as_ref().map(|it| it.ca_pem.as_str());
             node.faults().certificate("the mail server's CA", ca_pem);
-            outbox.locked().retry_now();
+            deliveries.locked().retry_now();
             last_used.clone_from(&mail);
         }
-        if outbox.locked().is_empty() {
-            node.faults().set(OptionalPart::Mail, None);
-        }
-        let due = outbox.locked().due(node.name().as_str(), Instant::now());
-        let (Some(mail), Some((last, letter))) = (mail, due) else {
+        let due = deliveries
+            .locked()
+            .due(node.name().as_str(), Instant::now());
+        let (Some(mail), Some(due)) = (mail, due) else {
             continue;
         };
-        match smtp::send(node, &mail, &letter, Recipients::Any).await {
-            Ok(()) => {
-                metrics::counter!("clusterd_mail_sent_total").increment(1);
-                outbox.locked().delivered(last, Instant::now());
-                node.faults().set(OptionalPart::Mail, None);
-            }
-            Err(error) => {
-                metrics::counter!("clusterd_mail_failures_total").increment(1);
-                tracing::warn!(%error, "cannot send an alert by mail");
-                let failures = outbox.locked().failed(Instant::now());
-                let is_permanent = matches!(
-                    error,
-                    SendError::Server {
-                        is_permanent: true,
-                        ..
-                    }
-                );
-                if is_permanent || failures > FAILURES_TOLERATED {
-                    node.faults()
-                        .set(OptionalPart::Mail, Some(error.to_string()));
-                }
-            }
+        let sent = smtp::send(node, &mail, &due.letter, Recipients::AnyOf(&due.recipients)).await;
+        deliveries.locked().finish(&due, &sent, Instant::now());
+        if sent
+            .as_ref()
+            .is_ok_and(|refusals| refusals.len() < due.recipients.len())
+        {
+            metrics::counter!("clusterd_mail_sent_total").increment(1);
+        }
+        let errors = match sent {
+            Ok(refusals) => refusals.into_values().collect::<Vec<_>>(),
+            Err(error) => vec![error],
+        };
+        for error in errors {
+            metrics::counter!("clusterd_mail_failures_total").increment(1);
+            tracing::warn!(%error, "cannot send an alert by mail");
         }
     }
 }

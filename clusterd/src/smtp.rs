@@ -1,15 +1,19 @@
 //! Sends one mail through the cluster's SMTP server.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_model::replicated::state::{Mail, MailSecurity};
+use lettre::Message;
 use lettre::message::Mailbox;
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
-use lettre::transport::smtp::{self, AsyncSmtpTransport};
-use lettre::{AsyncTransport, Message, Tokio1Executor};
+use lettre::transport::smtp;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{
+    AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters,
+};
+use lettre::transport::smtp::commands::{Data, Mail as MailFrom, Rcpt};
+use lettre::transport::smtp::extension::{ClientId, MailBodyParameter, MailParameter};
 
 use crate::member::NodeHandle;
 use crate::secrets;
@@ -26,13 +30,17 @@ pub(crate) struct Letter {
     pub(crate) body: String,
 }
 
-/// The recipients that the server must accept.
+/// The recipients of one delivery. The header always names all configured ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Recipients {
+pub(crate) enum Recipients<'a> {
+    /// Nothing is sent unless the server accepts everyone.
     All,
-    /// One closed mailbox must not keep an alert from the others.
-    Any,
+    /// Those of these whom the server accepts. One closed mailbox must not keep an alert from the others.
+    AnyOf(&'a [String]),
 }
+
+/// The recipients that the server has deferred or refused.
+pub(crate) type Refusals = BTreeMap<String, SendError>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
@@ -51,45 +59,139 @@ pub(crate) enum SendError {
     },
 }
 
+impl SendError {
+    fn of_server(mail: &Mail, cause: &str, is_permanent: bool) -> SendError {
+        let mut cause = user_text::escape::line(cause);
+        cause.truncate(cause.floor_char_boundary(REPLY_BYTES_MAX));
+        SendError::Server {
+            server: server_name(mail),
+            cause,
+            is_permanent,
+        }
+    }
+
+    fn of_smtp(mail: &Mail, error: &smtp::Error) -> SendError {
+        SendError::of_server(mail, &error.to_string(), error.is_permanent())
+    }
+
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, SendError::Server { is_permanent, .. } if *is_permanent)
+    }
+}
+
 pub(crate) async fn send(
     node: &NodeHandle,
     mail: &Mail,
     letter: &Letter,
-    recipients: Recipients,
-) -> Result<(), SendError> {
+    recipients: Recipients<'_>,
+) -> Result<Refusals, SendError> {
     let password = secrets::open(node, mail.password.as_ref()).await;
     let password = password.map_err(|_| SendError::Password)?;
     let cluster = (node.state().cluster.as_ref()).map(|it| it.name.to_string());
     let message = compose(mail, &cluster.unwrap_or_default(), letter)?;
-    let server = format!("{} port {}", mail.host, mail.port);
-    let failed = |error: smtp::Error| {
-        let mut cause = user_text::escape::line(&error.to_string());
-        cause.truncate(cause.floor_char_boundary(REPLY_BYTES_MAX));
-        SendError::Server {
-            server: server.clone(),
-            cause,
-            is_permanent: error.is_permanent(),
-        }
+    let hello = client_id(&node.config().advertise);
+    let delivery = async {
+        let connection = connect(mail, &hello, password).await;
+        let mut connection = connection.map_err(|it| SendError::of_smtp(mail, &it))?;
+        let sent = transfer(&mut connection, mail, &message, recipients).await;
+        connection.abort().await;
+        sent
     };
-    let parameters = || tls_parameters(&mail.host, &mail.ca_pem).map_err(failed);
-    let tls = match mail.security {
-        MailSecurity::StartTls => Tls::Required(parameters()?),
-        MailSecurity::Tls => Tls::Wrapper(parameters()?),
-        MailSecurity::None => Tls::None,
+    let sent = tokio::time::timeout(TIMEOUT, Box::pin(delivery)).await;
+    sent.map_err(|_| SendError::TimedOut {
+        server: server_name(mail),
+    })?
+}
+
+async fn connect(
+    mail: &Mail,
+    hello: &ClientId,
+    password: String,
+) -> Result<AsyncSmtpConnection, smtp::Error> {
+    let parameters = || tls_parameters(&mail.host, &mail.ca_pem);
+    let (tls, starttls) = match mail.security {
+        MailSecurity::Tls => (Some(parameters()?), None),
+        MailSecurity::StartTls => (None, Some(parameters()?)),
+        MailSecurity::None => (None, None),
     };
-    let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&mail.host)
-        .port(mail.port)
-        .tls(tls)
-        .hello_name(client_id(&node.config().advertise))
-        .allow_partial_recipients(recipients == Recipients::Any);
+    let server = (mail.host.clone(), mail.port);
+    let mut connection =
+        AsyncSmtpConnection::connect_tokio1(server, None, hello, tls, None).await?;
+    if let Some(parameters) = starttls {
+        connection.starttls(parameters, hello).await?;
+    }
     if !mail.user.is_empty() {
-        builder = builder.credentials(Credentials::new(mail.user.clone(), password));
+        let credentials = Credentials::new(mail.user.clone(), password);
+        connection.auth(DEFAULT_MECHANISMS, &credentials).await?;
     }
-    let transport = builder.build::<Tokio1Executor>();
-    match tokio::time::timeout(TIMEOUT, transport.send(message)).await {
-        Ok(sent) => sent.map(drop).map_err(failed),
-        Err(_) => Err(SendError::TimedOut { server }),
+    Ok(connection)
+}
+
+/// Runs one mail transaction. lettre's own does not tell which recipients the server has refused.
+async fn transfer(
+    connection: &mut AsyncSmtpConnection,
+    mail: &Mail,
+    message: &Message,
+    recipients: Recipients<'_>,
+) -> Result<Refusals, SendError> {
+    let failed = |error: smtp::Error| SendError::of_smtp(mail, &error);
+    let text = message.formatted();
+    // Everything but an international address is encoded as ASCII.
+    let options = if text.is_ascii() {
+        Vec::new()
+    } else {
+        vec![
+            MailParameter::SmtpUtfEight,
+            MailParameter::Body(MailBodyParameter::EightBitMime),
+        ]
+    };
+    let sender = MailFrom::new(Some(mailbox(&mail.sender)?.email), options);
+    connection.command(sender).await.map_err(failed)?;
+    let wanted = match recipients {
+        Recipients::All => mail.recipients.as_slice(),
+        Recipients::AnyOf(wanted) => wanted,
+    };
+    let mut refusals = Refusals::new();
+    for recipient in wanted {
+        let command = Rcpt::new(mailbox(recipient)?.email, Vec::new());
+        if let Err(error) = connection.command(command).await {
+            let cause = format!("{recipient}: {error}");
+            let refusal = SendError::of_server(mail, &cause, error.is_permanent());
+            if recipients == Recipients::All || error.status().is_none() {
+                return Err(refusal);
+            }
+            refusals.insert(recipient.clone(), refusal);
+        }
     }
+    if refusals.len() < wanted.len() {
+        let is_ready = connection
+            .command(Data)
+            .await
+            .map_err(failed)?
+            .has_code(354);
+        if !is_ready
+            || !connection
+                .message(&text)
+                .await
+                .map_err(failed)?
+                .has_code(250)
+        {
+            return Err(SendError::of_server(
+                mail,
+                "unexpected reply to DATA",
+                false,
+            ));
+        }
+    }
+    Ok(refusals)
+}
+
+fn server_name(mail: &Mail) -> String {
+    format!("{} port {}", mail.host, mail.port)
+}
+
+fn mailbox(text: &str) -> Result<Mailbox, SendError> {
+    (text.parse::<Mailbox>()).map_err(|it| SendError::Message(it.to_string()))
 }
 
 /// Trusts only `ca_pem`, or the system's authorities if it is empty.
@@ -114,8 +216,6 @@ fn client_id(address: &str) -> ClientId {
 }
 
 fn compose(mail: &Mail, cluster: &str, letter: &Letter) -> Result<Message, SendError> {
-    let mailbox =
-        |text: &str| (text.parse::<Mailbox>()).map_err(|it| SendError::Message(it.to_string()));
     let sender = mailbox(&mail.sender)?;
     let id = format!("<{}@{}>", uuid::Uuid::new_v4(), sender.email.domain());
     // RFC 3834: no automatic replies.

@@ -21,14 +21,14 @@ const PENDING_MAX: usize = 100;
 /// The kinds that a subject names.
 const SUBJECT_KINDS_MAX: usize = 3;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     number: u64,
     queued: Instant,
     notification: Notification,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Outbox {
     pending: VecDeque<Entry>,
     next_number: u64,
@@ -72,6 +72,11 @@ impl Outbox {
 
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// The number of notifications that wait.
+    pub(super) fn backlog(&self) -> usize {
+        self.pending.len()
     }
 
     /// Returns the mail to send now, and the number of its last notification.

@@ -90,6 +90,33 @@ async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deferred_recipient_is_retried_and_a_refused_one_reported() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let server = Server::start()?;
+    configure(&cluster, &server).await?;
+    cluster
+        .does("mail set --to ops@example.com,greylisted@example.com,nobody@example.com")
+        .await?;
+    cluster.does("-y ha disarm").await?;
+    let copies = |recipient: &str| {
+        let mails = server.mails_with(&format!("RCPT TO:<{recipient}@"));
+        mails
+            .iter()
+            .filter(|it| it.contains("ALERT ha-disarmed"))
+            .count()
+    };
+    let has_arrived = async || Ok((copies("greylisted") == 1 && copies("ops") == 1).then_some(()));
+    wait_until("one copy for each recipient", has_arrived).await?;
+    let is_failing = async || {
+        let alerts = super::alerts(&cluster, "part-failing").await?;
+        Ok(alerts.into_iter().find(|it| it.contains("nobody@")))
+    };
+    wait_until("an alert about the address", is_failing)
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: waits for several alerts and retries"]
 async fn one_node_reports_each_alert_and_the_loss_of_the_quorum() -> anyhow::Result<()> {
     let (mut cluster, server) = (

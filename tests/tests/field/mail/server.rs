@@ -18,6 +18,8 @@ pub struct Inbox {
     pub mails: Mutex<Vec<String>>,
     /// Whether the server refuses every mail.
     pub is_closed: AtomicBool,
+    /// Whether the server has deferred `greylisted@`, which it does once.
+    has_deferred: AtomicBool,
 }
 
 pub struct Server {
@@ -57,7 +59,7 @@ impl Server {
         })
     }
 
-    /// The accepted mails that contain `text`.
+    /// The accepted mails that contain `text`. Each starts with its accepted `RCPT` commands.
     pub fn mails_with(&self, text: &str) -> Vec<String> {
         let mails = self.inbox.mails.locked();
         mails
@@ -102,6 +104,7 @@ fn serve(
     let connection = ServerConnection::new(config).map_err(io::Error::other)?;
     let mut stream = BufReader::new(StreamOwned::new(connection, stream));
     let mut is_authenticated = false;
+    let mut lines = Vec::new();
     loop {
         let line = exchange(&mut stream, reply)?;
         is_authenticated |= line == AUTHENTICATION;
@@ -112,8 +115,18 @@ fn serve(
             "AUTH" => "235 welcome",
             _ if inbox.is_closed.load(Ordering::SeqCst) => "554 closed",
             "RCPT" if line.contains("nobody@") => "550 no such user",
+            "RCPT"
+                if line.contains("greylisted@")
+                    && !inbox.has_deferred.swap(true, Ordering::SeqCst) =>
+            {
+                "451 try again later"
+            }
+            "RCPT" => {
+                lines.push(line.clone());
+                "250 ok"
+            }
             "DATA" => {
-                let mut lines = vec![exchange(&mut stream, "354 go on")?];
+                lines.push(exchange(&mut stream, "354 go on")?);
                 while lines.last().is_some_and(|it| it != ".") {
                     lines.push(exchange(&mut stream, "")?);
                 }
