@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::connection::{Bind, Connection};
 use super::error::DirectoryError;
-use super::people::Person;
+use super::people::{self, Person};
 use super::server::{Server, tls_config};
 use super::tree::{self, Domain, Tree, dns_name};
 use crate::member::NodeHandle;
@@ -101,17 +101,24 @@ impl Client {
         *self.refusal.lock().await = None;
     }
 
-    pub(crate) fn is_service_account(&self, account: &Person) -> bool {
-        let name = self.settings.bind_user.to_lowercase();
-        let bare = name.rsplit('\\').next().and_then(|it| it.split('@').next());
-        let spaceless = |dn: &str| dn.to_lowercase().replace(' ', "");
-        bare == Some(&account.login.to_lowercase()) || spaceless(&name) == spaceless(&account.dn)
+    /// Compares permanent identifiers, because an account has many names.
+    pub(crate) async fn is_service_account(
+        &self,
+        tree: &Tree,
+        account: &Person,
+    ) -> Result<bool, DirectoryError> {
+        if self.settings.bind_user.is_empty() {
+            return Ok(false);
+        }
+        let name = self.bind_name(&tree.connection).await?;
+        let subject = people::subject_of_bind_name(tree, &name).await?;
+        Ok(subject.as_ref() == Some(&account.subject))
     }
 
     async fn bind_service(&self, connection: Connection) -> Result<Connection, DirectoryError> {
         if self.settings.bind_user.is_empty() {
             return match connection.bind_anonymously().await? {
-                Bind::Accepted => Ok(connection),
+                Bind::Accepted | Bind::MustChangePassword => Ok(connection),
                 Bind::Refused(answer) => Err(DirectoryError::Anonymous(answer)),
             };
         }
@@ -126,7 +133,8 @@ impl Client {
         let bind = host_util::spawn(async move {
             let verdict = connection.bind(&name, &password).await?;
             match verdict {
-                Bind::Accepted => Ok(connection),
+                // The server decides whether such an account may still search.
+                Bind::Accepted | Bind::MustChangePassword => Ok(connection),
                 Bind::Refused(answer) => {
                     *refusal = Some((Instant::now(), answer.clone()));
                     Err(DirectoryError::ServiceAccount(answer))

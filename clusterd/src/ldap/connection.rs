@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use ldap3::asn1::{TagClass, parse_tag};
+use ldap3::controls::RawControl;
 use ldap3::{Ldap, Scope, SearchEntry, SearchOptions};
 use rustls::ClientConfig;
 use tokio::task::JoinSet;
@@ -28,6 +30,11 @@ const ABSENT: [u32; 3] = [10, 32, 34];
 /// Invalid credentials, and the codes with which some servers report a locked, disabled or passwordless account.
 const ACCOUNT_REFUSED: [u32; 4] = [49, 19, 48, 53];
 
+/// The control with which 389 Directory Server marks a password that has expired or was reset.
+const PASSWORD_EXPIRED: &str = "2.16.840.1.113730.3.4.4";
+/// The control of draft-behera-ldap-password-policy, which a server sends only on request.
+const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
+
 pub(crate) struct Connection {
     ldap: Ldap,
     /// Owns the socket, and closes it when dropped.
@@ -37,6 +44,8 @@ pub(crate) struct Connection {
 /// The verdict on a password.
 pub(crate) enum Bind {
     Accepted,
+    /// The password is right, but is good only for setting a new one.
+    MustChangePassword,
     /// With the server's answer.
     Refused(String),
 }
@@ -81,8 +90,15 @@ impl Connection {
     async fn send_bind(&self, name: &str, password: &str) -> Result<Bind, DirectoryError> {
         let mut ldap = self.ldap.clone();
         request(async move {
+            ldap.with_controls(RawControl {
+                ctype: PASSWORD_POLICY.to_owned(),
+                crit: false,
+                val: None,
+            });
             let result = ldap.simple_bind(name, password).await?;
+            let must_change = result.ctrls.iter().any(|it| demands_new_password(&it.1));
             match result.rc {
+                SUCCESS if must_change => Ok(Bind::MustChangePassword),
                 SUCCESS => Ok(Bind::Accepted),
                 code if ACCOUNT_REFUSED.contains(&code) => Ok(Bind::Refused(answer(&result))),
                 _ => Err(DirectoryError::from(result)),
@@ -131,6 +147,17 @@ impl Connection {
     }
 }
 
+/// Reads a control of a successful bind. A policy's value is a sequence of an optional warning and an optional error.
+fn demands_new_password(control: &RawControl) -> bool {
+    const ERROR_TAG: u64 = 1;
+    if control.ctype != PASSWORD_POLICY {
+        return control.ctype == PASSWORD_EXPIRED;
+    }
+    let value = control.val.as_deref().and_then(|it| parse_tag(it).ok());
+    let parts = value.and_then(|(_, it)| it.expect_constructed());
+    (parts.iter().flatten()).any(|it| it.class == TagClass::Context && it.id == ERROR_TAG)
+}
+
 /// Servers accept an empty name or password as an anonymous bind, and some end both at a null character.
 fn could_be_anonymous(name: &str, password: &str) -> bool {
     let is_unfit = |text: &str| text.is_empty() || text.contains('\0');
@@ -158,6 +185,12 @@ impl Entry {
 
     pub(super) fn number(&self, attribute: &str) -> Option<i64> {
         self.text(attribute)?.parse().ok()
+    }
+
+    /// Reads a time in the form that Kerberos stores, in ms since the Unix epoch. The epoch itself means never.
+    pub(super) fn time_ms(&self, attribute: &str) -> Option<i64> {
+        let time = chrono::NaiveDateTime::parse_from_str(self.text(attribute)?, "%Y%m%d%H%M%SZ");
+        Some(time.ok()?.and_utc().timestamp_millis()).filter(|it| *it > 0)
     }
 
     #[cfg(test)]
@@ -228,5 +261,21 @@ mod tests {
             assert!(could_be_anonymous(name, password), "{name} {password:?}");
         }
         assert!(!could_be_anonymous("cn=ann", " "));
+    }
+
+    #[test]
+    fn a_policy_error_demands_a_new_password_but_a_warning_does_not() {
+        let demands = |ctype: &str, value: &[u8]| {
+            demands_new_password(&RawControl {
+                ctype: ctype.to_owned(),
+                crit: false,
+                val: Some(value.to_vec()),
+            })
+        };
+        assert!(demands(PASSWORD_EXPIRED, b"0"));
+        assert!(demands(PASSWORD_POLICY, &[0x30, 3, 0x81, 1, 2]));
+        assert!(!demands(PASSWORD_POLICY, &[0x30, 5, 0xa0, 3, 0x81, 1, 2]));
+        assert!(!demands(PASSWORD_POLICY, &[0x30, 0]));
+        assert!(!demands("2.16.840.1.113730.3.4.5", b"3600"));
     }
 }

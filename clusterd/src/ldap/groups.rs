@@ -82,6 +82,17 @@ pub(crate) fn grant(groups: &[GroupGrant]) -> Option<Grant> {
     Grant::combine(groups.iter().map(|it| &it.grant))
 }
 
+/// Whether a person is in Active Directory's Protected Users, whose members cannot bind with a password.
+pub(crate) async fn is_protected(tree: &Tree, person: &Person) -> Result<bool, DirectoryError> {
+    /// The last part of the group's security identifier, which is the same in every domain and language.
+    const RELATIVE_ID: [u8; 4] = 525_u32.to_le_bytes();
+    if tree.layout.domain.is_none() {
+        return Ok(false);
+    }
+    let identifiers = token_groups(tree, person).await?;
+    Ok(identifiers.iter().any(|it| it.ends_with(&RELATIVE_ID)))
+}
+
 async fn find(tree: &Tree, group: &str) -> Result<Found<Entry>, DirectoryError> {
     const ATTRIBUTES: &[&str] = &["objectSid", "groupType"];
     if group.contains('=') {

@@ -1,6 +1,6 @@
 //! Finds a person's account by a typed name or by its permanent identifier, and tells whether it is disabled.
 
-use super::connection::{Entry, equals};
+use super::connection::{ANY_OBJECT, Entry, equals};
 use super::error::DirectoryError;
 use super::tree::{Found, Layout, Tree, dns_name};
 
@@ -9,7 +9,7 @@ const DOMAIN_USERS: &str = "(sAMAccountType=805306368)";
 const OTHER_USERS: &str = "(|(objectClass=person)(objectClass=inetOrgPerson)(objectClass=posixAccount)(objectClass=account))";
 /// The attributes that identify an account for good, in order of preference.
 const IDENTIFIERS: [&str; 3] = ["objectGUID", "entryUUID", "nsUniqueId"];
-const DETAILS: [&str; 8] = [
+const DETAILS: [&str; 11] = [
     "sAMAccountName",
     "uid",
     "userAccountControl",
@@ -18,7 +18,14 @@ const DETAILS: [&str; 8] = [
     "nsAccountLock",
     "pwdAccountLockedTime",
     "shadowExpire",
+    "krbPrincipalExpiration",
+    "krbPasswordExpiration",
+    COMPUTED_FLAGS,
 ];
+
+const COMPUTED_FLAGS: &str = "msDS-User-Account-Control-Computed";
+/// The flag in [`COMPUTED_FLAGS`], which is also set if the password must be changed at the next sign-in.
+const PASSWORD_EXPIRED: i64 = 0x80_0000;
 
 /// The flag in `userAccountControl`.
 const ACCOUNT_DISABLED: i64 = 2;
@@ -39,6 +46,7 @@ pub(crate) struct Person {
     pub(crate) uid: Option<String>,
     is_switched_off: bool,
     expires_at_ms: Option<i64>,
+    password_expires_at_ms: Option<i64>,
 }
 
 /// Looks up `user`, `DOMAIN\user` or `user@domain`.
@@ -63,6 +71,46 @@ pub(crate) async fn by_subject(
         Some(filter) => matching(tree, &filter).await,
         None => Ok(Found::Nothing),
     }
+}
+
+/// Returns the subject of the account that a bind with this name uses. `None` if that account cannot be read, in which
+/// case no sign-in finds it either.
+pub(super) async fn subject_of_bind_name(
+    tree: &Tree,
+    name: &str,
+) -> Result<Option<String>, DirectoryError> {
+    const INSUFFICIENT_ACCESS: u32 = 50;
+    if name.contains('=') {
+        return match tree.connection.read(name, ANY_OBJECT, &IDENTIFIERS).await {
+            Err(DirectoryError::Refused {
+                code: INSUFFICIENT_ACCESS,
+                ..
+            }) => Ok(None),
+            entry => Ok(entry?.as_ref().and_then(subject_of)),
+        };
+    }
+    let bare = name.rsplit_once('\\').map_or(name, |(_, user)| user);
+    let bare = bare.rsplit_once('@').map_or(bare, |(user, _)| user);
+    // Active Directory prefers an explicit principal name to the implicit one of another account.
+    let (base, filters) = match &tree.layout.domain {
+        Some(domain) => (
+            &domain.dn,
+            [
+                equals("userPrincipalName", name),
+                equals("sAMAccountName", bare),
+            ],
+        ),
+        None => (
+            &tree.layout.base,
+            [name_filter(&tree.layout, name), equals("uid", bare)],
+        ),
+    };
+    for filter in filters {
+        if let Found::One(entry) = tree.find_one(base, &filter, &IDENTIFIERS).await? {
+            return Ok(subject_of(&entry));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) async fn matching(tree: &Tree, filter: &str) -> Result<Found<Person>, DirectoryError> {
@@ -108,6 +156,13 @@ fn name_filter(layout: &Layout, typed: &str) -> String {
     format!("(|{forms})")
 }
 
+fn subject_of(entry: &Entry) -> Option<String> {
+    IDENTIFIERS.iter().find_map(|attribute| {
+        let value = entry.values(attribute).first()?;
+        Some(format!("{attribute}:{}", hex::encode(value)))
+    })
+}
+
 fn subject_filter(subject: &str) -> Option<String> {
     let (attribute, value) = subject.split_once(':')?;
     let value = hex::decode(value).ok()?;
@@ -116,10 +171,7 @@ fn subject_filter(subject: &str) -> Option<String> {
 
 impl Person {
     fn of(entry: &Entry, layout: &Layout) -> Option<Person> {
-        let subject = IDENTIFIERS.iter().find_map(|attribute| {
-            let value = entry.values(attribute).first()?;
-            Some(format!("{attribute}:{}", hex::encode(value)))
-        })?;
+        let subject = subject_of(entry)?;
         let login = (entry.text(&layout.user_attribute)).or(entry.text("sAMAccountName"))?;
         let is_true = |name: &str| {
             entry
@@ -130,6 +182,7 @@ impl Person {
         let expiries = [
             positive("accountExpires").map(|it| WINDOWS_EPOCH_MS + it / 10_000),
             positive("shadowExpire").map(|days| days.saturating_mul(DAY_MS)),
+            entry.time_ms("krbPrincipalExpiration"),
         ];
         Some(Person {
             dn: entry.dn.clone(),
@@ -142,7 +195,16 @@ impl Person {
                 || is_true("nsAccountLock")
                 || entry.text("pwdAccountLockedTime") == Some(LOCKED_FOR_GOOD),
             expires_at_ms: expiries.into_iter().flatten().min(),
+            password_expires_at_ms: match entry.number(COMPUTED_FLAGS) {
+                Some(flags) if flags & PASSWORD_EXPIRED != 0 => Some(0),
+                _ => entry.time_ms("krbPasswordExpiration"),
+            },
         })
+    }
+
+    pub(crate) fn must_change_password(&self, now_ms: u64) -> bool {
+        self.password_expires_at_ms
+            .is_some_and(|it| it <= now_ms as i64)
     }
 
     /// Whether the account is disabled or has expired. A lockout does not count, or anyone could end a person's sessions
@@ -218,6 +280,10 @@ mod tests {
             ("nsAccountLock", "false", false),
             ("pwdAccountLockedTime", "000001010000Z", true),
             ("pwdAccountLockedTime", "20231231235900Z", false),
+            ("krbPrincipalExpiration", "20240101000000Z", true),
+            ("krbPrincipalExpiration", "20240101000001Z", false),
+            ("krbPrincipalExpiration", "19700101000000Z", false),
+            ("krbPasswordExpiration", "20230101000000Z", false),
             ("shadowExpire", "-1", false),
             ("shadowExpire", "19723", true),
             ("shadowExpire", "19724", false),
@@ -228,6 +294,24 @@ mod tests {
                 person.is_disabled(now_ms),
                 is_disabled,
                 "{attribute} {value}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_expired_password_is_recognized() {
+        for (attribute, value, expected) in [
+            (COMPUTED_FLAGS, "8388608", true),
+            (COMPUTED_FLAGS, "16", false),
+            ("krbPasswordExpiration", "20231231235959Z", true),
+            ("krbPasswordExpiration", "20240102000000Z", false),
+        ] {
+            let entry = Entry::of("", &[("uid", "a"), ("entryUUID", "1"), (attribute, value)]);
+            let person = Person::of(&entry, &layout("uid", false)).unwrap();
+            assert_eq!(
+                person.must_change_password(1_704_067_200_000),
+                expected,
+                "{value}"
             );
         }
     }

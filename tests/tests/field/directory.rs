@@ -41,6 +41,8 @@ fn people_sign_in_with_domain_accounts() -> anyhow::Result<()> {
             groups_give_roles_and_tags(&site).await?;
             wrong_proofs_are_refused(&site).await?;
             changed_accounts_lose_their_sessions(&site).await?;
+            the_service_account_is_never_tried(&site).await?;
+            administrators_see_why_a_password_fails(&site).await?;
             a_wrong_service_password_is_tried_once(&site).await?;
             sign_in_survives_the_leader(&mut site).await?;
             local_users_and_sessions_survive_the_directory(&mut site).await
@@ -151,6 +153,57 @@ async fn changed_accounts_lose_their_sessions(site: &Site) -> anyhow::Result<()>
         wait_until("the session's end", has_ended).await?;
     }
     ensure!(site.is_valid(&ann).await?);
+    Ok(())
+}
+
+async fn the_service_account_is_never_tried(site: &Site) -> anyhow::Result<()> {
+    for (bind_user, login) in [
+        (Directory::BIND_USER, "reader@baton.test"),
+        ("BATON\\reader", "reader@baton.test"),
+        ("cn=reader,cn=users,dc=baton,dc=test", "BATON\\reader"),
+        ("ann.lee@example.test", "BATON\\ann"),
+    ] {
+        let mut settings = site.settings();
+        settings.bind_user = bind_user.into();
+        settings.user_attribute = "userPrincipalName".into();
+        settings.groups.push(group("Domain Users", "viewer", &[]));
+        site.set(settings, Some(PASSWORD), false).await?;
+        site.refuses(login, PASSWORD, "E-SIGNIN").await?;
+        site.sign_in("carl@baton.test", PASSWORD).await?;
+    }
+    Ok(site.set(site.settings(), Some(PASSWORD), false).await?)
+}
+
+async fn administrators_see_why_a_password_fails(site: &Site) -> anyhow::Result<()> {
+    let directory = &site.directory;
+    directory.tool(&[
+        "user",
+        "create",
+        "eve",
+        PASSWORD,
+        "--must-change-at-next-login",
+    ]);
+    directory.tool(&["group", "addmembers", "Shop", "eve,carl"]);
+    directory.tool(&["group", "addmembers", "Protected Users", "carl"]);
+    for (user, problem, audited) in [
+        ("eve", "was reset", "was reset"),
+        ("carl", "Protected Users", "data 52f"),
+    ] {
+        let request = DirectoryCheckRequest { user: user.into() };
+        let check = site.accounts().directory_check(request).await?.into_inner();
+        let found = check.user.context(user)?;
+        ensure!(
+            found.role.is_empty() && found.problem.contains(problem),
+            "{found:?}"
+        );
+        let refusal = site.refuses(user, PASSWORD, "E-SIGNIN").await?;
+        ensure!(!refusal.message().contains(audited), "{refusal:?}");
+        let is_audited = async || {
+            let audit = site.cluster.does("audit --kind refusal -o json").await?;
+            Ok(audit.contains(audited).then_some(()))
+        };
+        wait_until("the cause in the audit log", is_audited).await?;
+    }
     Ok(())
 }
 

@@ -195,6 +195,9 @@ fn access(user: &DirectoryUser) -> Result<String, String> {
     if user.disabled {
         return Err(format!("{dn} is disabled or has expired"));
     }
+    if !user.problem.is_empty() {
+        return Err(format!("{dn} cannot sign in: {}", user.problem));
+    }
     if user.role.is_empty() {
         return Err(format!("{dn} is in no group that has a role"));
     }

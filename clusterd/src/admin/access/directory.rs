@@ -46,6 +46,27 @@ pub(super) struct Candidate {
     _permit: SemaphorePermit<'static>,
 }
 
+/// The reason why an account cannot sign in. Only administrators may see it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the account is disabled or has expired")]
+    Disabled,
+    #[error(
+        "this account searches the directory, so it cannot sign in; failed sign-ins could lock it"
+    )]
+    ServiceAccount,
+    #[error("none of the account's groups has a role")]
+    NoRole,
+    #[error("the password has expired or was reset; change it in the directory")]
+    PasswordExpired,
+    #[error(
+        "members of Protected Users cannot use a password over LDAP; use OIDC or another account"
+    )]
+    Protected,
+    #[error("the directory refused the password: {0}")]
+    Bind(String),
+}
+
 /// Finds the one account that a typed name denotes.
 pub(super) async fn find(node: &NodeHandle, typed: &str) -> Result<Option<Candidate>, Status> {
     let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, LOOKUPS.acquire()).await else {
@@ -88,14 +109,11 @@ impl Candidate {
         &self.account.login
     }
 
-    /// Returns `None` if the password is wrong, or if the account is disabled, locked, expired or has no role.
-    pub(super) async fn verify(self, password: &str) -> Result<Option<Verified>, Status> {
-        let account = &self.account;
-        if account.is_disabled(self.node.clock().wall_ms()) {
-            return Ok(None);
-        }
-        let (client, tree) = (&self.client, self.tree);
-        let verdict = within(VERIFY_TIMEOUT, verdict(client, tree, account, password)).await;
+    /// The outer error means that the directory gave no verdict.
+    pub(super) async fn verify(self, password: &str) -> Result<Result<Verified, Refusal>, Status> {
+        let (account, now_ms) = (&self.account, self.node.clock().wall_ms());
+        let verdict = verdict(&self.client, self.tree, account, password, now_ms);
+        let verdict = within(VERIFY_TIMEOUT, verdict).await;
         let grant = verdict.map_err(|error| unusable(&self.node, &error))?;
         Ok(grant.map(|it| Verified::new(Realm::Directory, &account.subject, &account.login, it)))
     }
@@ -109,18 +127,27 @@ async fn verdict(
     tree: Tree,
     account: &Person,
     password: &str,
-) -> Result<Option<Grant>, DirectoryError> {
+    now_ms: u64,
+) -> Result<Result<Grant, Refusal>, DirectoryError> {
+    if account.is_disabled(now_ms) {
+        return Ok(Err(Refusal::Disabled));
+    }
+    if client.is_service_account(&tree, account).await? {
+        return Ok(Err(Refusal::ServiceAccount));
+    }
     let groups = Groups::resolve(&tree, &client.settings.groups).await?;
-    let grant = groups::grant(&groups.of(&tree, account).await?);
-    if grant.is_none() || client.is_service_account(account) {
-        tracing::info!(user = account.login, "a directory account has no role");
-        return Ok(None);
+    let Some(grant) = groups::grant(&groups.of(&tree, account).await?) else {
+        return Ok(Err(Refusal::NoRole));
+    };
+    // FreeIPA would accept the bind.
+    if account.must_change_password(now_ms) {
+        return Ok(Err(Refusal::PasswordExpired));
     }
-    if let Bind::Refused(answer) = tree.connection.bind(&account.dn, password).await? {
-        tracing::info!(user = account.login, answer, "the directory refused a user");
-        return Ok(None);
-    }
-    Ok(grant)
+    Ok(match tree.connection.bind(&account.dn, password).await? {
+        Bind::Accepted => Ok(grant),
+        Bind::MustChangePassword => Err(Refusal::PasswordExpired),
+        Bind::Refused(answer) => Err(Refusal::Bind(answer)),
+    })
 }
 
 /// Logs the cause, and keeps it from a caller who has not signed in.

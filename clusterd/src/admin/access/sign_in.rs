@@ -262,7 +262,12 @@ impl SignInService {
         let account = candidate.subject().to_owned();
         let verified = async {
             let verified = candidate.verify(&proof.password).await?;
-            let verified = verified.ok_or_else(wrong_password)?;
+            let verified = verified.map_err(|refusal| {
+                // The source is audited, but never sent to the client.
+                let mut failure = wrong_password();
+                failure.set_source(Arc::new(refusal));
+                failure
+            })?;
             if !proof.new_password.is_empty() || proof.set_up_totp {
                 return Err(invalid(
                     "the directory manages this account's password and second factor",
@@ -282,7 +287,8 @@ impl SignInService {
         from: &str,
         failure: &Status,
     ) {
-        let cause = failure.message();
+        let source = std::error::Error::source(failure).map(|it| it.to_string());
+        let cause = source.as_deref().unwrap_or(failure.message());
         let way = match proof {
             Proof::Password(_) => "password",
             Proof::Oidc(_) => "OIDC",
@@ -311,6 +317,6 @@ fn wrong_password() -> Status {
 }
 
 fn no_leader() -> Status {
-    let message = "sign-in needs the cluster's leader, which this node cannot reach now; try again, or use another node. An access token, and `clusterctl ui` on a node, also work without a quorum";
+    let message = "sign-in needs the cluster's leader, which this node cannot reach now; try again, or use another node. An access token, and `clusterctl` on a node, also work without a quorum";
     status(Code::Unavailable, "E-NOQUORUM", message)
 }

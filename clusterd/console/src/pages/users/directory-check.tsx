@@ -52,7 +52,8 @@ function Access({ name, reply: { user, servers } }: Result) {
     return wasSearched ? <Notice tone="warn">The directory has no user {name}.</Notice> : null;
   }
   const scope = user.tags.length > 0 ? `VMs with the tags ${list(user.tags)}` : "the whole cluster";
-  const refusal = user.disabled ? "the account is disabled or has expired" : "none of the user's groups has a role";
+  const problem = user.problem || "none of the user's groups has a role";
+  const refusal = user.disabled ? "the account is disabled or has expired" : problem;
   return (
     <Properties
       items={{

@@ -12,6 +12,7 @@ use proto::admin::{
 };
 use tonic::{Code, Status};
 
+use super::Refusal;
 use crate::admin::access::accounts::AccountsService;
 use crate::admin::access::providers::{self, text};
 use crate::admin::error::{invalid, rejected, status};
@@ -206,16 +207,26 @@ async fn describe(
             )));
         }
     };
-    if client.is_service_account(&person) {
-        return Err(invalid(
-            "user: this account searches the directory, so it cannot sign in; failed sign-ins could lock it",
-        ));
+    let is_service_account = client.is_service_account(tree, &person).await;
+    if is_service_account.map_err(unusable)? {
+        return Err(invalid(format!("user: {}", Refusal::ServiceAccount)));
     }
     let joined = groups.of(tree, &person).await.map_err(unusable)?;
     let disabled = person.is_disabled(now_ms);
-    let grant = groups::grant(&joined).filter(|_| !disabled);
+    let problem = if groups::is_protected(tree, &person)
+        .await
+        .map_err(unusable)?
+    {
+        Refusal::Protected.to_string()
+    } else if person.must_change_password(now_ms) {
+        Refusal::PasswordExpired.to_string()
+    } else {
+        String::new()
+    };
+    let grant = groups::grant(&joined).filter(|_| !disabled && problem.is_empty());
     Ok(Some(DirectoryUser {
         dn: person.dn,
+        problem,
         disabled,
         groups: joined.into_iter().map(|it| it.group).collect(),
         role: grant.as_ref().map_or("", |it| it.role.as_str()).to_owned(),
