@@ -11,7 +11,7 @@ use std::time::Duration;
 use disk_image::{DiskImage, ImageError, ImageFormat, Layout, signature};
 use proto::admin::ImageKind;
 use reqwest::redirect::{Action, Attempt, Policy};
-use reqwest::{StatusCode, Url};
+use reqwest::{Response, StatusCode, Url, Version, header};
 use ring::digest;
 use tokio::io::AsyncWriteExt;
 
@@ -157,6 +157,10 @@ pub async fn fetch(
     if response.status() != StatusCode::OK {
         return Err(DownloadError::Status(response.status()));
     }
+    if request.checksum.is_none() && !marks_its_end(&response) {
+        let cause = "the server does not state its length, so an interruption would go unnoticed; give the file's checksum";
+        return Err(DownloadError::Transfer(cause.to_owned()));
+    }
     let total_bytes = response.content_length().unwrap_or(0);
     tokio::fs::create_dir_all(request.directory).await?;
     check_space(request.directory, total_bytes, total_bytes)?;
@@ -189,6 +193,14 @@ pub async fn fetch(
     let kind = request.kind;
     let opened = host_util::spawn_blocking(move || Downloaded::open(stored.path(), kind)).await;
     opened.map_err(|_| unusable("is damaged"))?
+}
+
+/// Whether the end of the body differs from a lost connection (RFC 9112, section 6.3).
+fn marks_its_end(response: &Response) -> bool {
+    let codings = crate::headers::text(response.headers(), header::TRANSFER_ENCODING);
+    response.content_length().is_some()
+        || response.version() >= Version::HTTP_2
+        || codings.is_some_and(|it| it.to_ascii_lowercase().ends_with("chunked"))
 }
 
 fn follow(attempt: Attempt<'_>) -> Action {

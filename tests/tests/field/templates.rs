@@ -86,13 +86,21 @@ async fn cluster_downloads_and_checks_images() -> anyhow::Result<()> {
         .iter()
         .map(|it| format!("{it:02x}"))
         .collect();
+    let file = |body: &[u8]| response(&format!("200 OK\r\nContent-Length: {}", body.len()), body);
     let responses = [
-        ("/os.qcow2", response("200 OK", &qcow2)),
-        ("/odd.raw", response("200 OK", &raw[..70_000])),
-        ("/latest", response("302 Found\r\nLocation: /os.qcow2", b"")),
+        ("/os.qcow2", file(&qcow2)),
+        ("/unsized", response("200 OK", &qcow2)),
+        ("/odd.raw", file(&raw[..70_000])),
+        ("/latest", response("302 Found\r\nLocation: /unsized", b"")),
         ("/loop", response("302 Found\r\nLocation: /loop", b"")),
-        ("/page", response("200 OK", b"<html>Sign in</html>")),
-        ("/overlay", response("200 OK", &std::fs::read(&overlay)?)),
+        (
+            "/page",
+            response(
+                "200 OK\r\nTransfer-Encoding: chunked",
+                b"14\r\n<html>Sign in</html>\r\n0\r\n\r\n",
+            ),
+        ),
+        ("/overlay", file(&std::fs::read(&overlay)?)),
         (
             "/short",
             response("200 OK\r\nContent-Length: 99999", &raw[..512]),
@@ -112,7 +120,8 @@ async fn cluster_downloads_and_checks_images() -> anyhow::Result<()> {
         ("os.qcow2 --kind iso", "ISO"),
         ("missing?key=hush", "404"),
         ("loop", "redirects"),
-        ("page", "the file"),
+        ("page", "E-IMAGE"),
+        ("unsized", "does not state its length"),
         ("overlay", "backing"),
         ("short", "cannot download"),
         ("huge", "larger than"),
