@@ -89,6 +89,14 @@ fn user_data(options: &CloudInitOptions) -> Result<String, OptionsError> {
     if !options.ssh_keys.iter().all(|key| is_public_key(key)) {
         return Err(OptionsError::Key);
     }
+    // JSON leaves some of these unescaped, and YAML then rejects them or reads a line break.
+    let is_unprintable =
+        |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}');
+    if options.user.contains(is_unprintable) {
+        return Err(OptionsError::Combination(
+            "user has an unprintable character; type the name again",
+        ));
+    }
     let mut config = Map::new();
     if !options.user.is_empty() {
         config.insert("user".into(), json!({ "name": options.user }));
@@ -153,4 +161,20 @@ fn has_prefix_length(address: &str) -> bool {
 fn ips(texts: &[String]) -> Result<Vec<IpAddr>, OptionsError> {
     let parse = |text: &String| text.parse().map_err(|_| OptionsError::Ip(text.clone()));
     texts.iter().map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_name_must_be_printable() {
+        for (user, is_valid) in [("José", true), ("ann\u{7f}", false), ("a\u{ffff}", false)] {
+            let options = CloudInitOptions {
+                user: user.into(),
+                ..CloudInitOptions::default()
+            };
+            assert_eq!(user_data(&options).is_ok(), is_valid, "{user:?}");
+        }
+    }
 }
