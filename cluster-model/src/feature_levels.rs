@@ -307,6 +307,9 @@ pub const FILE_RECORDS: u32 = 5;
 /// An ended download forgets its URL's query, and a rejection omits the SMBIOS serial number.
 pub(crate) const DISCARDED_SECRETS: u32 = 5;
 
+/// A VM records when it was created, which tells its backups from those of an earlier VM with its UUID.
+pub(crate) const CREATION_TIMES: u32 = 5;
+
 /// A stopped VM is unlinked in place, by its preparation.
 pub(crate) const STOPPED_UNLINK: u32 = 5;
 

@@ -9,6 +9,7 @@ mod backed_disks;
 mod backup_encryption;
 mod backup_files;
 mod backup_repositories;
+mod backup_teams;
 mod backups;
 mod bridges;
 mod clocks;

@@ -47,6 +47,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/cluster::smp",
         "!tests/tests/field::backed_disks",
         "!tests/tests/field::backup_repositories",
+        "!tests/tests/field::backup_teams",
         "!tests/tests/field::bridges",
         "!tests/tests/field::clocks",
         "!tests/tests/field::compat::file_records",

@@ -97,6 +97,19 @@ mod tests {
     }
 
     #[test]
+    fn a_chosen_uuid_claims_no_earlier_backup() {
+        let mut world = World::new(1, 1_024);
+        let (before_ms, uuid) = (world.now_ms, VmUuid(7));
+        world.now_ms += 60_000;
+        let vm = world.create_with("new", with_uuid(Some(uuid)));
+        let old = world.create_with("old", with_uuid(None));
+        let found = |uuid, at_ms| world.state.vm_of_backup(uuid, at_ms).map(|it| it.id);
+        assert_eq!(found(uuid, world.now_ms), Some(vm));
+        assert_eq!(found(uuid, before_ms), None);
+        assert_eq!(found(VmUuid::derived(old), world.now_ms), None);
+    }
+
+    #[test]
     fn a_uuid_is_unique_and_never_changes() {
         let mut world = World::new(1, 1_024);
         for (label, uuid) in [("old", None), ("new", Some(VmUuid(7)))] {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::specs::{bad, check_policy};
 use super::{Applied, Entry, name_taken};
-use crate::feature_levels::PREPARED_DISKS;
+use crate::feature_levels::{CREATION_TIMES, PREPARED_DISKS};
 use crate::ids::{LogIndex, Name, NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::limits;
@@ -55,6 +55,7 @@ impl Vm {
             held: None,
             unfenced: None,
             moved_at_ms: 0,
+            created_at_ms: 0,
             home: None,
             failed_on: BTreeSet::new(),
             stop_forced: false,
@@ -144,6 +145,9 @@ impl ClusterState {
         let mut vm = Vm::created(id, name, definition, desired, token);
         // The server may still hold unstable writes from a kept file's last owner.
         vm.ownership.settle = settle;
+        if self.level >= CREATION_TIMES {
+            vm.created_at_ms = entry.at_ms;
+        }
         self.vms.insert(id, vm);
         self.record_request(id, desired, true);
         self.note(

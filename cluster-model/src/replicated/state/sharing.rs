@@ -75,6 +75,18 @@ impl ClusterState {
         candidates.find(|vm| vm.uuid() == uuid || self.global_uuid(vm) == uuid)
     }
 
+    /// Finds the VM of which a backup was made, if that is certain. Anyone can give a new VM the UUID of a deleted one,
+    /// so the VM must have existed here at the time, which a manifest records in whole seconds.
+    pub fn vm_of_backup(&self, uuid: VmUuid, taken_at_ms: u64) -> Option<&Vm> {
+        if self.level < crate::feature_levels::CREATION_TIMES || uuid.is_derived() {
+            return None;
+        }
+        self.vm_known_as(uuid).filter(|vm| {
+            vm.created_at_ms / 1_000 <= taken_at_ms / 1_000
+                && !self.remotes.origins.contains_key(&vm.id)
+        })
+    }
+
     /// The VMs that count against a peer's allowance.
     pub(crate) fn received_from<'s>(&'s self, cluster: &'s str) -> impl Iterator<Item = &'s Vm> {
         let origins = self.remotes.origins.iter();

@@ -385,6 +385,9 @@ pub struct Vm {
     pub unfenced: Option<Unfenced>,
     /// The time of the last migration, for the balancer's cooldown.
     pub moved_at_ms: u64,
+    /// The time of its creation. 0 if it was created below level 5, or by another cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub created_at_ms: u64,
     /// The node that the VM was drained from, or that a user requested. Cleared when the VM gets there, a user migrates
     /// it, or the node is uncordoned without it.
     pub home: Option<NodeId>,

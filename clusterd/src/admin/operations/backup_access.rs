@@ -1,7 +1,7 @@
 //! Finds the node that reaches a backup, and opens the backup for a caller who may read it.
 
 use cluster_model::operations::Repository;
-use cluster_model::{Name, NodeId};
+use cluster_model::{ClusterState, Name, NodeId, Vm};
 use tonic::{Code, Status};
 use vm_backup::{BackupError, BackupKey, KeyError, Manifest};
 
@@ -89,7 +89,7 @@ impl OperationsService {
         let (backup, vm) = parse_backup(backup)?;
         let repository = repository::of_vm(files, vm.as_str());
         let manifest = repository.manifest(backup).await.map_err(backup_status)?;
-        if !may_see(principal, &manifest) {
+        if !may_see(principal, &self.admin.state(), &manifest) {
             let name = backup.to_owned();
             return Err(backup_status(BackupError::NotFound { name }));
         }
@@ -136,10 +136,21 @@ pub(super) fn parse_backup(text: &str) -> Result<(&str, Name), Status> {
     Ok((backup, vm))
 }
 
-pub(super) fn may_see(principal: &Principal, manifest: &Manifest) -> bool {
+/// A backup belongs to the teams that had its VM at the time, and to those that have it now.
+pub(super) fn may_see(principal: &Principal, state: &ClusterState, manifest: &Manifest) -> bool {
+    had_vm(principal, manifest) || current_vm(state, manifest).is_some_and(|vm| principal.sees(vm))
+}
+
+/// Whether the tags that a backup has saved are within the caller's scope.
+pub(super) fn had_vm(principal: &Principal, manifest: &Manifest) -> bool {
     let tags = manifest.spec["tags"].as_array().into_iter().flatten();
     let mut tags = tags.filter_map(|tag| Name::new(tag.as_str()?).ok());
     principal
         .narrowed_to()
         .is_none_or(|own| tags.any(|tag| own.contains(&tag)))
+}
+
+pub(super) fn current_vm<'s>(state: &'s ClusterState, manifest: &Manifest) -> Option<&'s Vm> {
+    let uuid = manifest.spec["uuid"].as_str()?.parse().ok()?;
+    state.vm_of_backup(uuid, manifest.taken_at_ms())
 }

@@ -132,7 +132,7 @@ impl BackupFilesService {
                  id: own, source, ..
              }| {
                 let is_named = own == id && source.manifest.name == backup;
-                let is_allowed = may_see(principal, &source.manifest)
+                let is_allowed = may_see(principal, &self.admin.state(), &source.manifest)
                     && source.from.authorize(principal.who()).is_ok();
                 is_named && is_allowed && source.user == principal.name("")
             },

@@ -1,5 +1,6 @@
 //! Creates, lists, verifies, prunes and deletes VM backups.
 
+use cluster_model::ClusterState;
 use cluster_model::operations::{Retention, Task};
 use proto::admin as wire;
 use proto::admin::{
@@ -34,6 +35,7 @@ pub(super) fn retention(retention: Option<wire::Retention>) -> Retention {
 
 fn views(
     principal: &Principal,
+    state: &ClusterState,
     listing: &Listing,
     request: &VmBackupListRequest,
     now_ms: u64,
@@ -41,7 +43,7 @@ fn views(
     let retention = repository::retention(retention(request.retention));
     let verdicts = listing.judge_at(now_ms, retention, |_| true);
     let judged = listing.backups.iter().zip(verdicts);
-    let visible = judged.filter(|(backup, _)| may_see(principal, backup));
+    let visible = judged.filter(|(backup, _)| may_see(principal, state, backup));
     let readable = visible.map(|(backup, verdict)| VmBackupView {
         name: backup.name.clone(),
         vm: backup.vm.clone(),
@@ -128,7 +130,7 @@ impl OperationsService {
             let repository = repository::of_vm(files, vm.as_str());
             let mut listing = repository.files().await.map_err(backup_status)?;
             listing.backups = vec![repository.manifest(backup).await.map_err(backup_status)?];
-            reply.backups = views(principal, &listing, &request, now_ms);
+            reply.backups = views(principal, &self.admin.state(), &listing, &request, now_ms);
             if self.admin.state().hides_user_data_from(principal.who()) {
                 reply.backups.iter_mut().for_each(user_data::hide_in_backup);
             }
@@ -146,7 +148,7 @@ impl OperationsService {
                 repository.list(Some(&vm)).await
             };
             let listing = listing.map_err(backup_status)?;
-            let mut views = views(principal, &listing, &request, now_ms);
+            let mut views = views(principal, &self.admin.state(), &listing, &request, now_ms);
             if request.trashed && !views.is_empty() {
                 let entries = repository.trash().await.map_err(backup_status)?;
                 add_trash_times(&mut views, &entries);

@@ -7,7 +7,7 @@ use proto::admin::{OperationView, VmRestoreRequest, VmSpec};
 use tonic::Status;
 use vm_backup::{BackupError, Manifest};
 
-use super::backup_access::{BackupAccess, backup_status, key_status};
+use super::backup_access::{BackupAccess, backup_status, current_vm, had_vm, key_status};
 use super::{OperationsService, forwarded, spec_of};
 use crate::admin::Principal;
 use crate::admin::access::teams;
@@ -108,6 +108,12 @@ impl OperationsService {
             warnings.push(format!(
                 "a VM of cluster {cluster} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses"
             ));
+        }
+        // The VM has changed teams since the backup.
+        if !had_vm(principal, manifest)
+            && let Some(vm) = current_vm(state, manifest).filter(|vm| principal.sees(vm))
+        {
+            spec.tags = vm.spec.tags.iter().map(Name::to_string).collect();
         }
         warnings.extend(teams::confine_copy(state, principal.who(), &mut spec));
         Ok((spec, warnings))
