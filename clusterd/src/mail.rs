@@ -26,6 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One answer is enough, so a node of a large cluster asks only the first ones.
 const PINGS_MAX: usize = 32;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Sends mail until it is dropped.
 pub(crate) async fn run(node: NodeHandle) {
     let deliveries = Mutex::new(Deliveries::default());

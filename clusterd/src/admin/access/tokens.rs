@@ -109,7 +109,7 @@ fn already_a_member(member: &Node) -> Status {
 fn token_id(text: &str, list_command: &str) -> Result<String, Status> {
     proto::token::id_of(text).ok_or_else(|| {
         let message =
-            format!("there is no such token; give the whole token, or its ID from: {list_command}");
+            format!("there is no such token; give the whole token or its ID; try: {list_command}");
         status(Code::NotFound, "E-NOTFOUND", message)
     })
 }

@@ -18,7 +18,6 @@ use crate::state::Shared;
 
 /// The longest session on one node.
 const LIFETIME_MS: u64 = 12 * 3_600_000;
-
 /// A session without a token cannot be revoked, so it is short.
 const VIEWER_LIFETIME_MS: u64 = 3_600_000;
 /// How long a sign-in with a token waits for the leader before it does without.

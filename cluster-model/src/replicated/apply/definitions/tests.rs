@@ -304,7 +304,7 @@ fn a_refused_resume_hides_the_serial_number_from_level_5() {
         world.state.level = level;
         let refused = world.refused(snapshot(vm, SnapshotChange::Resume { snapshot: id }));
         let text = refused.to_string();
-        assert!(text.contains("vcpus"), "{text}");
+        assert!(text.contains("has changed since"), "{text}");
         assert_eq!(text.contains("planted"), is_shown, "{text}");
     }
 }
