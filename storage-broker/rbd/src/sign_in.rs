@@ -1,5 +1,6 @@
 //! Configures a librados client and connects it to the pool.
 
+use std::io::{ErrorKind, Read};
 use std::sync::Arc;
 
 use session_store::{Result, StoreError};
@@ -55,11 +56,13 @@ pub(crate) fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
     let mut cluster = Cluster::new(library, &settings.user).map_err(|error| {
         StoreError::Unavailable(format!("cannot create a Ceph client: {error}"))
     })?;
-    let monitors = match settings.monitors.as_slice() {
-        [] => host_monitors(&mut cluster)?,
-        monitors => monitors.join(","),
-    };
-    let own = [("mon_host", monitors.as_str()), ("key", &settings.key)];
+    let monitors = settings.monitors.join(",");
+    let mut own = vec![("key", settings.key.as_str())];
+    if monitors.is_empty() {
+        read_configuration(&mut cluster, HOST_CONFIGURATION)?;
+    } else {
+        own.push(("mon_host", monitors.as_str()));
+    }
     for (option, value) in OPTIONS.iter().chain(&own) {
         cluster.set(option, value).map_err(|error| {
             StoreError::Invalid(format!("librados refuses the option {option} ({error}): install librbd1 of Ceph 16 or later"))
@@ -86,27 +89,33 @@ pub(crate) fn unreachable(settings: &Settings) -> StoreError {
 
 pub(crate) fn monitor_list(settings: &Settings) -> String {
     match settings.monitors.as_slice() {
-        [] => format!("mon_host in {HOST_CONFIGURATION}"),
+        [] => format!("those in {HOST_CONFIGURATION}"),
         monitors => monitors.join(", "),
     }
 }
 
-fn host_monitors(cluster: &mut Cluster) -> Result<String> {
-    let read = std::fs::File::open(HOST_CONFIGURATION)
-        .map_err(|error| error.to_string())
-        .and_then(|_| {
-            let read = cluster.read_configuration(HOST_CONFIGURATION);
-            read.and_then(|()| cluster.get("mon_host"))
-                .map_err(|error| error.to_string())
-        });
-    let cause = match read {
-        Ok(monitors) if !monitors.is_empty() => return Ok(monitors),
-        Ok(_) => "it has no mon_host".into(),
-        Err(cause) => cause,
-    };
-    Err(StoreError::Invalid(format!(
+/// Has librados read the file. It then finds the monitors in `mon_host`, in `[mon.NAME]` sections or in DNS.
+fn read_configuration(cluster: &mut Cluster, path: &str) -> Result<()> {
+    // librados reports a file that it may not open as empty or malformed.
+    let readable = std::fs::File::open(path).and_then(|mut file| file.read(&mut [0]));
+    readable.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => no_monitors("it does not exist"),
+        _ => StoreError::Invalid(format!(
+            "cannot read {path}: {error}; make it readable for the storage broker, or add ?mon=HOST to the volume's URL"
+        )),
+    })?;
+    cluster.read_configuration(path).map_err(|_| {
+        StoreError::Invalid(format!(
+            "Ceph cannot parse {path}: check that its last line is terminated, and find other errors with \
+             `ceph-conf -c {path} --list-all-sections`, or add ?mon=HOST to the volume's URL"
+        ))
+    })
+}
+
+fn no_monitors(cause: &str) -> StoreError {
+    StoreError::Invalid(format!(
         "no Ceph monitors are configured: add ?mon=HOST to the volume's URL, or set mon_host in {HOST_CONFIGURATION} ({cause})"
-    )))
+    ))
 }
 
 fn explain(settings: &Settings, error: Errno) -> StoreError {
@@ -117,10 +126,44 @@ fn explain(settings: &Settings, error: Errno) -> StoreError {
              Compare with `ceph auth get {user}`"
         )),
         libc::ETIMEDOUT => unreachable(settings),
+        libc::ENOENT if settings.monitors.is_empty() => no_monitors("neither it nor DNS names any"),
         libc::ENOENT | libc::EINVAL => StoreError::Unavailable(format!(
             "cannot connect to Ceph ({error}): check that the monitors' names resolve ({}) and that the key is complete",
             monitor_list(settings)
         )),
         _ => StoreError::Unavailable(format!("cannot connect to Ceph as {user}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_fault_of_ceph_conf_has_its_own_message() {
+        let Ok(library) = Library::get() else {
+            host_util::skip!(
+                "each_fault_of_ceph_conf_has_its_own_message",
+                "there is no librbd; apt-get install librbd1"
+            );
+            return;
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        std::fs::write(path("sections"), "[mon.a]\nmon addr = 127.0.0.1:6789\n").unwrap();
+        std::fs::write(path("broken"), "[global\nmon_host = 127.0.0.1\n").unwrap();
+        let read = |name: &str| {
+            let mut cluster = Cluster::new(library, "client.a").unwrap();
+            read_configuration(&mut cluster, path(name).to_str().unwrap())
+        };
+        read("sections").unwrap();
+        for (name, words) in [
+            ("broken", "cannot parse"),
+            ("absent", "no Ceph monitors"),
+            (".", "cannot read"),
+        ] {
+            let error = read(name).unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The addresses of SMB shares and RBD pools.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -106,18 +107,43 @@ fn parse_rbd<'t>(
     })
 }
 
-/// Accepts the separators of `ceph.conf` and of Proxmox VE's `monhost`.
+/// Accepts the lists of `ceph.conf` and of Proxmox VE's `monhost`. Each address of a vector such as
+/// `[v2:HOST:3300/0,v1:HOST:6789/0]` becomes a host of its own, which every release can read.
 fn parse_hosts(text: &str) -> Result<Vec<String>, UrlProblem> {
-    let hosts = text.split([',', ';', ' ']).filter(|it| !it.is_empty());
-    // Ceph prints `v2:HOST:PORT/0`. The port implies the version.
-    let hosts = hosts.map(|host| {
+    let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    let (mut hosts, mut is_in_vector) = (Vec::new(), false);
+    for mut host in text
+        .split([',', ';', ' ', '\t'])
+        .filter(|it| !it.is_empty())
+    {
+        if let Some(rest) = host.strip_prefix('[')
+            && !is_in_vector
+            && !rest.split(']').next().is_some_and(is_ipv6)
+        {
+            (host, is_in_vector) = (rest, true);
+        }
+        if let Some(rest) = host.strip_suffix(']')
+            && is_in_vector
+            && rest.contains('[') == rest.contains(']')
+        {
+            (host, is_in_vector) = (rest, false);
+        }
+        // The port implies the version.
         let bare = ["v1:", "v2:"].iter().find_map(|it| host.strip_prefix(it));
-        bare.unwrap_or(host).trim_end_matches("/0")
-    });
-    let hosts = hosts.map(|host| parse_authority(host).map(|_| host.to_owned()));
-    match hosts.collect::<Result<Vec<_>, _>>()? {
-        hosts if hosts.is_empty() => Err(UrlProblem::NoHost),
-        hosts => Ok(hosts),
+        let host = bare.unwrap_or(host).trim_end_matches("/0");
+        if is_ipv6(host) {
+            hosts.push(format!("[{host}]"));
+        } else {
+            parse_authority(host)?;
+            hosts.push(host.to_owned());
+        }
+    }
+    if is_in_vector {
+        Err(UrlProblem::UnclosedBracket)
+    } else if hosts.is_empty() {
+        Err(UrlProblem::NoHost)
+    } else {
+        Ok(hosts)
     }
 }
 
@@ -184,6 +210,14 @@ mod tests {
             ),
             ("rbd:vms", "rbd:vms"),
             ("rbd:vms?mon=v2:a:3300/0", "rbd:vms?mon=a:3300"),
+            (
+                "rbd:vms?mon=[v2:a:3300/0,v1:a:6789/0] [v2:b:3300/0]",
+                "rbd:vms?mon=a:3300,a:6789,b:3300",
+            ),
+            (
+                "rbd:vms?mon=[v2:[::1],v1:[::1]],[v2:[::2]:3300/0],[::3] ::4",
+                "rbd:vms?mon=[::1],[::1],[::2]:3300,[::3],[::4]",
+            ),
             ("rbd://vms/a?mon=a;b c", "rbd:vms/a?mon=a,b,c"),
         ] {
             let url: VolumeAddress = text.parse().unwrap();
@@ -205,6 +239,7 @@ mod tests {
             ("rbd:", "pool"),
             ("rbd:vms/a/b", "pool"),
             ("rbd:vms?mon=", "host"),
+            ("rbd:vms?mon=[v2:a:3300/0,v1:a", "bracket"),
             ("rbd:vms:key=hunter2", "--user"),
         ] {
             let error = text.parse::<VolumeAddress>().unwrap_err().to_string();

@@ -13,7 +13,7 @@ use super::{
 
 /// Replaces librados's own limit, which blocks the submitting thread. Abandoned requests count until they are answered.
 const REQUESTS_MAX: usize = 1024;
-/// Enough for a list of monitors, or for the owners of a lock.
+/// Enough for the owners of a lock.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 /// The lock that librbd takes on an image's header.
 const IMAGE_LOCK: &CStr = c"rbd_lock";
@@ -82,21 +82,6 @@ impl Cluster {
         check(unsafe {
             (self.library.rados_conf_set)(self.handle, option.as_ptr(), value.as_ptr())
         })
-    }
-
-    pub(crate) fn get(&self, option: &str) -> Answer<String> {
-        let (option, mut value) = (c_string(option)?, vec![0; TEXT_BYTES_MAX]);
-        let get = self.library.rados_conf_get;
-        // SAFETY: the handle is open, the name is NUL-terminated, and the buffer has this length.
-        check(unsafe {
-            get(
-                self.handle,
-                option.as_ptr(),
-                value.as_mut_ptr(),
-                value.len(),
-            )
-        })?;
-        Ok(text_of(&value))
     }
 
     /// Signs in. Then `Ok(Err(_))` is a failure to open the pool.
