@@ -3,16 +3,19 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`ceph_keyring`] | Reads Ceph keyrings |
 //! | [`checksum`] | Parses SHA-256 and SHA-512 checksums |
 //! | [`escape`] | Makes control characters visible |
 //! | `file` | Reads text files in UTF-8 or UTF-16 |
 //! | [`mac`] | Parses MAC addresses |
 //! | [`name`] | Suggests valid names |
 //! | [`quantity`] | Parses sizes and durations |
+//! | [`smb_password`] | Reads password files, including those of mount.cifs |
 //! | [`volume`] | Converts NFS locations to volume URLs |
 
 #![forbid(unsafe_code)]
 
+pub mod ceph_keyring;
 pub mod checksum;
 pub mod escape;
 pub mod file;
@@ -21,4 +24,5 @@ pub mod name;
 #[cfg(test)]
 mod properties;
 pub mod quantity;
+pub mod smb_password;
 pub mod volume;

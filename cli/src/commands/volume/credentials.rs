@@ -19,13 +19,13 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Credentials (SMB and RBD)")]
 pub(crate) struct CredentialArgs {
-    /// The account: `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client. Optional if the keytab
-    /// or keyring has only one.
+    /// The account: `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client. Optional if the file
+    /// names only one.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Sign in to an SMB share with the password in this file (NTLMv2); `-` reads standard input.
-    /// Default: `BATON_STORAGE_PASSWORD`, then a prompt.
-    #[arg(long, value_name = "FILE", requires = "user", conflicts_with_all = ["keytab", "keyring"])]
+    /// Sign in to an SMB share (NTLMv2) with this password or mount.cifs credentials file; `-` reads
+    /// standard input. Default: `BATON_STORAGE_PASSWORD`, then a prompt.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["keytab", "keyring"])]
     password_file: Option<PathBuf>,
     /// Sign in to an SMB share with Kerberos, using this keytab.
     #[arg(long, value_name = "FILE", conflicts_with = "keyring")]
@@ -47,15 +47,10 @@ impl CredentialArgs {
         } else if let Some(path) = &self.keyring {
             credentials.keyring = read_text(path)?;
         } else if let Some(path) = &self.password_file {
-            // Spaces may belong to a password.
-            let text = read_text(path)?;
-            credentials.password = text.trim_end_matches(['\r', '\n']).to_owned();
-            if credentials.password.contains('\n') {
-                let path = path.display();
-                return Err(CliError::Local(format!(
-                    "{path} must hold only the password, on one line"
-                )));
-            }
+            let account = user_text::smb_password::parse(&read_text(path)?, self.user.as_deref());
+            (credentials.user, credentials.password) = account.map_err(|error| {
+                CliError::Local(format!("cannot use {}: {error}", path.display()))
+            })?;
         } else if self.user.is_none() {
             return Ok(None);
         } else if VolumeKind::of(&user_text::volume::url(url)) == VolumeKind::Smb {

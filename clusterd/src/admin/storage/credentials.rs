@@ -52,7 +52,9 @@ pub(in crate::admin) fn parse(
         (Some(SessionUrl::Smb(_)), _) => Err(
             "an SMB share needs either a user and password (--user NAME) or a keytab (--keytab FILE)",
         ),
-        (Some(SessionUrl::Rbd(_)), [false, false, true]) => Ok(Secret::CephKey(given.keyring)),
+        (Some(SessionUrl::Rbd(_)), [false, false, true]) => Ok(Secret::CephKey(
+            user_text::ceph_keyring::normalize(&given.keyring),
+        )),
         (Some(SessionUrl::Rbd(_)), _) => {
             Err("an RBD pool needs a Ceph client's keyring (--keyring FILE), and no other secret")
         }
