@@ -5,10 +5,12 @@
 //! | `cipher` | Encrypts and decrypts with a key |
 //! | `ticket` | A ticket, and the proofs of holding it |
 //! | `refusal` | What a KDC's errors mean |
+//! | `profile` | Reads `krb5.conf` |
 //! | `kdc` | Finds a realm's KDCs, and exchanges messages with one |
 
 mod cipher;
 mod kdc;
+mod profile;
 mod refusal;
 mod ticket;
 
@@ -130,7 +132,7 @@ impl Kerberos {
     /// Finds a KDC that answers, with a request that proves nothing and so cannot count as a bad attempt.
     async fn greet(&self, nonce: u32) -> Result<(Kdc, Answer)> {
         let kdcs = if self.kdcs.is_empty() {
-            kdc::discover(&self.principal.realm).await
+            kdc::discover(&self.principal.realm).await?
         } else {
             self.kdcs.clone()
         };

@@ -3,6 +3,7 @@
 //! Only TCP is used. Over UDP, a repeated request would count as another bad attempt.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -11,7 +12,7 @@ use session_store::{Result, StoreError};
 use smb2::auth::kerberos::messages::{KdcRep, KrbError, parse_kdc_rep, parse_krb_error};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::refusal;
+use super::{profile, refusal};
 use crate::socket;
 
 const PORT: u16 = 88;
@@ -115,28 +116,44 @@ pub(super) async fn ask_any(
 }
 
 /// Returns the realm's KDCs in the host's configuration, or else its name, which Active Directory resolves to them.
-pub(super) async fn discover(realm: &str) -> Vec<Kdc> {
-    let config = tokio::fs::read_to_string(SYSTEM_CONFIG).await;
-    let mut kdcs = configured(&config.unwrap_or_default(), realm);
-    if kdcs.is_empty() {
-        let host = realm.to_lowercase();
-        kdcs.push(Kdc { host, port: PORT });
-    }
-    kdcs
+pub(super) async fn discover(realm: &str) -> Result<Vec<Kdc>> {
+    let name = realm.to_owned();
+    let found = host_util::spawn_blocking(move || {
+        configured(
+            &profile::kdc_values(Path::new(SYSTEM_CONFIG), &name)?,
+            &name,
+        )
+    });
+    let found = found
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)));
+    // With this kind of error, a ticket that is still valid stays in use.
+    found.map_err(|error| {
+        StoreError::Unavailable(format!(
+            "cannot find the Kerberos servers of {realm}: {error}; correct that file, or add ?kdc=HOST to the volume's URL"
+        ))
+    })
 }
 
-fn configured(config: &str, realm: &str) -> Vec<Kdc> {
-    let lines = config.lines().map(str::trim);
-    let realms = lines.skip_while(|it| *it != "[realms]").skip(1);
-    let realms = realms.take_while(|it| !it.starts_with('['));
-    let settings = realms.map(|line| line.split_once('=').unwrap_or((line, "")));
-    let settings = settings.map(|(name, value)| (name.trim(), value.trim()));
-    settings
-        .skip_while(|&(name, _)| name != realm)
-        .take_while(|&(name, _)| name != "}")
-        .filter(|&(name, _)| name == "kdc")
-        .filter_map(|(_, value)| Kdc::parse(value.trim_start_matches("tcp/")).ok())
-        .collect()
+fn configured(values: &[String], realm: &str) -> io::Result<Vec<Kdc>> {
+    if values.is_empty() {
+        let host = realm.to_lowercase();
+        return Ok(vec![Kdc { host, port: PORT }]);
+    }
+    let kdcs: Vec<Kdc> = values
+        .iter()
+        // MIT Kerberos ignores what follows a host, and Heimdal allows a transport before it.
+        .filter_map(|value| value.split_whitespace().next())
+        .map(|it| it.trim_start_matches("tcp/").trim_start_matches("udp/"))
+        .filter(|it| !it.contains('/'))
+        .filter_map(|it| Kdc::parse(it).ok())
+        .collect();
+    if kdcs.is_empty() {
+        return Err(io::Error::other(format!(
+            "no `kdc` in {SYSTEM_CONFIG} is HOST[:PORT], and proxies and Unix sockets are not supported"
+        )));
+    }
+    Ok(kdcs)
 }
 
 #[cfg(test)]
@@ -144,12 +161,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_realms_own_kdcs_are_read() {
-        let config = "[realms]\nA.TEST = {\n kdc = a\n}\nB.TEST = {\n kdc = b:89\n # kdc = c\n kdc=[::1]\n}\n\
-                      C.TEST = {\n kdc = d\n}\n";
-        let kdcs = configured(config, "B.TEST");
-        let kdcs: Vec<_> = kdcs.iter().map(Kdc::to_string).collect();
-        assert_eq!(kdcs, ["b:89", "[::1]:88"]);
-        assert_eq!(configured(config, "D.TEST"), []);
+    fn the_realms_name_is_used_only_if_no_kdc_is_configured() {
+        let shown = |values: &[String]| -> Vec<String> {
+            let kdcs = configured(values, "B.TEST").unwrap();
+            kdcs.iter().map(Kdc::to_string).collect()
+        };
+        let values = ["https://p/kdc", "a # main", "tcp/b:89", "[::1]"].map(String::from);
+        assert_eq!(shown(&values), ["a:88", "b:89", "[::1]:88"]);
+        assert_eq!(shown(&[]), ["b.test:88"]);
+        assert!(configured(&values[..1], "B.TEST").is_err());
     }
 }
