@@ -76,19 +76,23 @@ fn decode(bytes: &[u8]) -> Result<String, ImportError> {
     crate::text_file::decode(bytes).map_err(|error| ImportError::Malformed(error.to_string()))
 }
 
+/// Decodes like [`decode`], but takes other text for Windows-1252.
+fn decode_or_guess(bytes: &[u8]) -> Result<String, ImportError> {
+    match decode(bytes) {
+        Err(ImportError::Malformed(_)) if !bytes.contains(&0) => Ok(encoding::windows_1252(bytes)),
+        decoded => decoded,
+    }
+}
+
 impl System {
     fn parse(self, bytes: &[u8]) -> Result<SourceVm, ImportError> {
         match self {
             System::Libvirt => libvirt::parse(&decode(bytes)?),
-            System::Proxmox => proxmox::parse(&decode(bytes)?),
+            // Proxmox VE reads bytes, so a comment may be in any encoding.
+            System::Proxmox => proxmox::parse(&decode_or_guess(bytes)?),
             System::Ova => ovf::parse(&decode(bytes)?),
             // VMware on Windows writes its code page, and old versions do not declare it.
-            System::Vmx => vmx::parse(&match decode(bytes) {
-                Err(ImportError::Malformed(_)) if !bytes.contains(&0) => {
-                    encoding::windows_1252(bytes)
-                }
-                decoded => decoded?,
-            }),
+            System::Vmx => vmx::parse(&decode_or_guess(bytes)?),
             System::Hyperv => hyperv::parse(&decode(bytes)?),
         }
     }

@@ -1,6 +1,7 @@
 //! Parses Proxmox VE VM configurations (qm.conf(5)).
 
 mod cloud_init;
+mod syntax;
 
 use std::path::{Path, PathBuf};
 
@@ -20,12 +21,6 @@ const LOCAL_LVM: &str = "/dev/pve";
 
 /// The buses, in the order in which Proxmox VE looks for a disk to boot from.
 const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
-/// Other keys whose values are lists of options, without their numbers.
-const WITH_OPTIONS: [&str; 10] = [
-    "net", "efidisk", "tpmstate", "smbios", "ipconfig", "agent", "cpu", "machine", "memory", "boot",
-];
-/// Options of one key. A disk, which has the most, has about 50 to choose from.
-const OPTIONS_MAX: usize = 64;
 /// Settings of the old host, and devices that every VM has.
 const IGNORED: &str = "meta vmgenid digest parent scsihw hotplug rng0 agent/type";
 const IGNORED_OF_DISKS: &str = "cache aio iothread discard detect_zeroes queues";
@@ -35,7 +30,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     let lines = settings::lines(text);
     let end = lines.iter().position(|(_, line)| line.starts_with('['));
     let (current, sections) = lines.split_at(end.unwrap_or(lines.len()));
-    let config = read_keys(current)?;
+    let (config, skipped) = syntax::read(text, current)?;
     if config.find("rootfs").is_some() {
         return Err(ImportError::Unsupported(
             "this is an LXC container, which cannot boot as a VM",
@@ -62,6 +57,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             .text("tpmstate0")
             .or(config.text("tpmstate0/file"))
             .is_some(),
+        dropped: skipped,
         ..SourceVm::default()
     };
     processors(&mut vm, &config)?;
@@ -120,51 +116,10 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
     }
     config.ignore("efidisk0 tpmstate0/size");
     config.ignore(IGNORED);
-    let own = text.lines().take_while(|line| !line.starts_with('['));
-    let notes: Vec<&str> = own.filter_map(|line| line.strip_prefix('#')).collect();
-    vm.set_notes(Some(&decode(&notes.join("\n"))));
+    vm.set_notes(Some(&syntax::notes(text)));
     vm = vm.account_for(&config);
     report_sections(&mut vm, sections);
     Ok(vm)
-}
-
-fn read_keys(lines: &[(usize, &str)]) -> Result<Setting, ImportError> {
-    let is_key = |key: &str| {
-        !key.is_empty()
-            && key
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
-    };
-    let mut config = Setting::default();
-    for (key, value) in settings::pairs(lines, ':', is_key)? {
-        let kind = key.trim_end_matches(|c: char| c.is_ascii_digit());
-        let has_options = BUSES.contains(&kind) || WITH_OPTIONS.contains(&kind);
-        let mut setting = Setting::new(&key, if has_options { "" } else { &value });
-        for part in value
-            .split(',')
-            .filter(|part| has_options && !part.is_empty())
-        {
-            if setting.children.len() == OPTIONS_MAX {
-                return Err(ImportError::TooMany {
-                    what: "options in one line",
-                    limit: OPTIONS_MAX,
-                });
-            }
-            match part.split_once('=') {
-                Some((name, value)) => setting
-                    .children
-                    .push(Setting::new(name.trim(), value.trim())),
-                None if setting.value.is_empty() => setting.value = part.trim().to_owned(),
-                None => setting.children.push(Setting::new(part.trim(), "")),
-            }
-        }
-        config.children.push(setting);
-    }
-    if config.children.is_empty() {
-        Err(ImportError::Missing("settings"))
-    } else {
-        Ok(config)
-    }
 }
 
 /// The keys `KIND0`, `KIND1` and so on, by number.
@@ -237,7 +192,10 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<bool, ImportError> {
             if stem.to_string_lossy().ends_with("cloudinit") {
                 has_cloud_init = true;
                 drive.take();
-            } else if drive.peek("media") == Some("cdrom") || matches!(&*volume, "none" | "cdrom") {
+            } else if drive.peek("media") == Some("cdrom")
+                || volume.contains(":iso/")
+                || matches!(&*volume, "none" | "cdrom")
+            {
                 vm.add_cd_drive(Some(volume.as_str()).filter(|medium| *medium != "none"));
                 drive.take();
             } else {

@@ -229,3 +229,30 @@ fn network_boot_needs_its_interface_in_the_first_place() {
         assert!(vm.dropped.iter().any(is_note), "{:?}", vm.dropped);
     }
 }
+
+#[test]
+fn lines_are_read_as_proxmox_reads_them() {
+    let text =
+        b"#B\xfcro\ndescription: a%0Ab\nmemory: 64\n memory: 1\n;memory: 2\nMemory: 3\nmemory:\n\
+        bios: \"ovmf\"\ncdrom: local:iso/a.iso\n#qmdump#map:scsi0:drive-scsi0:local:raw:\n";
+    let source = Source::new("proxmox", text);
+    source.reports(
+        "",
+        &[
+            "64 MiB",
+            "UEFI, a CD drive",
+            "line 4 (memory)",
+            "line 5",
+            "line 6",
+            "line 7",
+            "CD drive: local:iso/a.iso",
+        ],
+    );
+    assert_eq!(source.vm("").notes, "Büro\na\nb");
+    assert_eq!(
+        Source::new("proxmox", "  memory: 64\n  cores: 2")
+            .vm("")
+            .vcpus,
+        2
+    );
+}
