@@ -275,11 +275,12 @@ async fn settings_are_validated_first_and_then_kept(
     }
     ensure!(files(cluster)?.len() <= before);
 
-    let tuned = format!("{other}sockets: 2\ncpuunits: 50000\nhugepages: 1024");
+    let notes = "x".repeat(cluster_model::replicated::limits::NOTES_BYTES_MAX + 1);
+    let tuned = format!("{other}sockets: 2\n#{notes}\nhugepages: 1024");
     let report = import(&tuned, "--no-start --dry-run").await?.ended(0)?.out;
     for line in [
         "kept     2 CPU sockets",
-        "dropped  the CPU weight 50000, which the cluster refuses",
+        "dropped  the notes, which the cluster refuses",
         "dropped  huge pages of 1 GiB",
     ] {
         ensure!(report.contains(line), "{report}");

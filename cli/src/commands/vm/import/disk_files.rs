@@ -170,6 +170,15 @@ pub(super) fn inspect(vm: &mut SourceVm) -> Result<Vec<ImportError>, ImportError
             ))),
         }
     }
+    for disk in &vm.disks {
+        if let Some(size) = disk.size_bytes.filter(|it| rounded(*it) != *it) {
+            vm.changed.push(format!(
+                "disk {} is rounded up from {size} to {} bytes",
+                disk.id,
+                rounded(size)
+            ));
+        }
+    }
     Ok(missing)
 }
 

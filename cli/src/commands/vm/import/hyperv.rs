@@ -46,9 +46,6 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         vcpus: config
             .number("ProcessorCount", "number of processors")?
             .ok_or(ImportError::Missing("ProcessorCount"))?,
-        memory_mib: memory
-            .ok_or(ImportError::Missing("MemoryStartup"))?
-            .div_ceil(1 << 20),
         uefi: match config
             .text("Generation")
             .ok_or(ImportError::Missing("Generation"))?
@@ -61,12 +58,16 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
         rtc_follows_os: true,
         ..SourceVm::default()
     };
+    let memory = memory.ok_or(ImportError::Missing("MemoryStartup"))?;
+    vm.memory_mib = vm.whole_mib("memory", memory);
     security(&mut vm, &config);
     vm.set_uuid(config.text("BIOSGUID"));
     vm.set_serial(config.text("BIOSSerialNumber"));
     if config.flag("DynamicMemoryEnabled") == Some(true) {
-        vm.changed
-            .push("dynamic memory becomes a fixed size, the startup memory".into());
+        vm.changed.push(format!(
+            "dynamic memory becomes a fixed size, the startup memory of {} MiB",
+            vm.memory_mib
+        ));
     }
     // 6 is the number of VMState.Saved.
     if config.accept("State", "Saved 6 FastSaved Hibernated") {
@@ -188,9 +189,15 @@ fn drives(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
         let id = format!("{bus}{controller}:{location}");
         drive.label(format!("disk {id}"));
         drive.accept("SupportPersistentReservations", "false");
+        let iops = drive.lenient("MaximumIOPS").unwrap_or(0);
+        if iops != 0 {
+            vm.changed.push(format!(
+                "the limit of disk {id}, {iops} IOPS of 8 KiB each, becomes {iops} IOPS of any size"
+            ));
+        }
         let disk = Disk {
             limits: DiskLimits {
-                iops: drive.lenient("MaximumIOPS").unwrap_or(0),
+                iops,
                 ..DiskLimits::default()
             },
             id,

@@ -11,6 +11,9 @@ use super::xml;
 
 /// Settings of the old host, and features that every VM has.
 const IGNORED: &str = "@type @id resource seclabel iothreads genid os/bootmenu features/acpi features/apic features/pae features/smm clock/timer vcpu/@placement";
+/// The default of `<shares>` is 1024 with cgroup v1 and 100 with v2, and a domain does not say which its host has.
+/// Values from about half of 1024 are taken to be on that scale. Lower ones are plausible on both.
+const V1_SHARES_MIN: u32 = 500;
 
 /// Reads the output of `virsh dumpxml`.
 pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
@@ -104,17 +107,25 @@ fn processors(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
         // libvirt's default is one socket for each vCPU, of which Windows uses only a few.
         None => vm.set_topology(1, limit, 1),
     }
+    if count("sockets").is_none() && limit > 1 {
+        vm.changed.push(format!(
+            "{limit} CPU sockets with 1 core become 1 socket with {limit} cores"
+        ));
+    } else if let Some(each) = count("cores").filter(|it| *it != cores) {
+        vm.changed.push(format!(
+            "{each} cores per die or cluster become {cores} cores per socket"
+        ));
+    }
     if let Some(numa) = domain.find("cpu/numa") {
         numa.take();
         vm.compute.numa_nodes = (cells > 1).then_some(cells);
     }
-    if let Some(shares) = domain.lenient::<u32>("cputune/shares") {
-        // The default is 1024 with cgroup v1 and 100 with v2, and the domain does not say which its host has.
-        vm.set_cpu_weight(if shares.is_multiple_of(256) {
-            shares / 256 * 25
-        } else {
-            shares
-        });
+    match domain.lenient::<u32>("cputune/shares") {
+        None | Some(0) => {}
+        Some(shares @ V1_SHARES_MIN..) => vm.set_cpu_weight(&format!("<shares> {shares}"), shares, 1_024),
+        Some(shares) => vm.changed.push(format!(
+            "<shares> {shares} becomes the default CPU weight 100, because the old host's default may be 100 or 1024 (vm set --cpu-weight)"
+        )),
     }
     if let Some(cpu) = domain.find("cpu") {
         if let Some(model) = cpu.text("model").or(cpu.peek("@mode")) {
@@ -136,13 +147,16 @@ fn processors(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
 }
 
 fn memory(vm: &mut SourceVm, domain: &Setting) -> Result<(), ImportError> {
-    let mib = |name| domain.find(name).and_then(mib);
-    vm.memory_mib = mib("memory").ok_or(ImportError::Missing("valid memory size"))?;
-    if let Some(current) = mib("currentMemory").filter(|it| *it < vm.memory_mib) {
+    let size = |name| domain.find(name).and_then(size_bytes);
+    let bytes = size("memory").ok_or(ImportError::Missing("valid memory size"))?;
+    vm.memory_mib = vm.whole_mib("memory", bytes);
+    let current = size("currentMemory").map(|it| it.div_ceil(1 << 20));
+    if let Some(current) = current.filter(|it| *it < vm.memory_mib) {
         vm.dropped
             .push(format!("the balloon target of {current} MiB"));
     }
-    if let Some(max) = mib("maxMemory") {
+    if let Some(max) = size("maxMemory") {
+        let max = vm.whole_mib("maximum memory", max);
         vm.compute.max_memory_mib = (max > vm.memory_mib).then_some(max);
         domain.ignore("maxMemory/@slots");
     }
@@ -162,8 +176,8 @@ fn huge_page_mib(pages: &Setting) -> Option<u32> {
         [page] => page,
         _ => return None,
     };
-    let size = in_mib(page.peek("@size")?, page.peek("@unit"))?;
-    u32::try_from(size).ok()
+    let size = in_bytes(page.peek("@size")?, page.peek("@unit"))?;
+    u32::try_from(size.div_ceil(1 << 20)).ok()
 }
 
 /// Reads the place of the network in the boot order, which either the domain or its devices state.
@@ -188,11 +202,11 @@ fn network_boot(domain: &Setting) -> NetworkBoot {
 }
 
 /// The size of an element with a unit, which is KiB by default.
-fn mib(memory: &Setting) -> Option<u64> {
-    in_mib(memory.read(), memory.text("@unit"))
+fn size_bytes(memory: &Setting) -> Option<u64> {
+    in_bytes(memory.read(), memory.text("@unit"))
 }
 
-fn in_mib(number: &str, unit: Option<&str>) -> Option<u64> {
+fn in_bytes(number: &str, unit: Option<&str>) -> Option<u64> {
     let number: u64 = number.parse().ok()?;
     let unit = unit.unwrap_or("KiB").to_ascii_lowercase();
     let bytes = match (unit.split_at_checked(1)?, "kmgt".find(unit.get(..1)?)) {
@@ -201,7 +215,7 @@ fn in_mib(number: &str, unit: Option<&str>) -> Option<u64> {
         ((_, "b"), Some(power)) => 1000_u64.pow(power as u32 + 1),
         _ => return None,
     };
-    Some(number.checked_mul(bytes)?.div_ceil(1 << 20))
+    number.checked_mul(bytes)
 }
 
 fn firmware(vm: &mut SourceVm, os: &Setting) -> Result<(), ImportError> {

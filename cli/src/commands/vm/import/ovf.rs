@@ -88,8 +88,8 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             PROCESSORS => processors(&mut vm, item)?,
             MEMORY => {
                 let unit = item.text("AllocationUnits").unwrap_or("MegaBytes");
-                vm.memory_mib = bytes(item.text("VirtualQuantity").unwrap_or_default(), unit)?
-                    .div_ceil(1 << 20);
+                let size = bytes(item.text("VirtualQuantity").unwrap_or_default(), unit)?;
+                vm.memory_mib = vm.whole_mib("memory", size);
             }
             ETHERNET if machine.is_some() => item.take(),
             ETHERNET => interface(&mut vm, item, is_ovirt)?,

@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use super::error::ImportError;
 use super::settings::{self, Setting};
 use super::source_vm::{Content, Disk, Nic, SourceVm, plain, vlan};
+use super::tuning::CPU_WEIGHT_MAX;
 use crate::upload::ImageFormat;
 
 /// The disk directory of the default storage `local`.
@@ -145,7 +146,14 @@ fn processors(vm: &mut SourceVm, config: &Setting) -> Result<(), ImportError> {
         "1024" => Some(1_024),
         _ => None,
     });
-    vm.set_cpu_weight(config.lenient("cpuunits").unwrap_or(0));
+    if config.peek("hugepages") == Some("any") {
+        vm.changed
+            .push("huge pages of any size become pages of 2 MiB".into());
+    }
+    if let Some(units) = config.lenient::<u32>("cpuunits").filter(|it| *it != 0) {
+        // Proxmox VE has used cgroup v2 since version 7, and limits the value to its range.
+        vm.set_cpu_weight(&format!("cpuunits {units}"), units.min(CPU_WEIGHT_MAX), 100);
+    }
     if let Some(model) = config.text("cpu").or(config.text("cpu/cputype")) {
         vm.changed.push(format!(
             "the CPU model {model} becomes common (vm set --cpu-model)"

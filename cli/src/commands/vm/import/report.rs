@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::source_vm::{Content, Disk, Nic, SourceVm};
+use super::tuning::Tuning;
 use crate::output;
 
 /// The length of a line, most of which comes from an untrusted file.
@@ -64,7 +65,13 @@ impl SourceVm {
         kept.extend(self.disks.iter().map(|disk| format!("disk {disk}")));
         kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
         kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));
-        kept.extend(self.tunings().into_iter().map(|(_, text)| text));
+        // A weight is always converted, and so is among the changes.
+        let tunings = self.tunings().into_iter();
+        kept.extend(
+            tunings
+                .filter(|(it, _)| *it != Tuning::CpuWeight)
+                .map(|(_, text)| text),
+        );
         kept
     }
 }

@@ -215,6 +215,17 @@ impl SourceVm {
         Ok(())
     }
 
+    /// Rounds a memory size up to MiB, and reports a difference.
+    pub(super) fn whole_mib(&mut self, what: &str, bytes: u64) -> u64 {
+        let mib = bytes.div_ceil(1 << 20);
+        if !bytes.is_multiple_of(1 << 20) {
+            self.changed.push(format!(
+                "the {what} of {bytes} bytes is rounded up to {mib} MiB"
+            ));
+        }
+        mib
+    }
+
     /// Keeps a UUID, unless it is malformed or means "none".
     pub fn set_uuid(&mut self, text: Option<&str>) {
         let Some(text) = text else { return };
@@ -276,9 +287,9 @@ impl SourceVm {
         }
         let bytes_max = cluster_model::Bus::from(disk.bus).serial_bytes_max();
         if let Some(serial) = disk.serial.as_mut().filter(|it| it.len() > bytes_max) {
-            serial.truncate(bytes_max);
+            let rest = serial.split_off(bytes_max);
             self.changed.push(format!(
-                "the serial number of disk {id} is shortened to {serial}, the limit of its bus"
+                "the serial number of disk {id} is shortened from {serial}{rest} to {serial}, the limit of its bus"
             ));
         }
         self.disks.push(disk);

@@ -218,3 +218,33 @@ fn booting_from_a_host_device_is_explained() {
     Source::new("proxmox", format!("{direct}scsi0: tank:data"))
         .reports("", &["booting from the host device hostpci0"]);
 }
+
+#[test]
+fn converted_values_are_reported_with_both_numbers() {
+    let decimal = libvirt::DESK.replace("'GiB'", "'GB'");
+    let odd_disk = ovf::VMWARE.replace("2^30", "10^6");
+    for (system, definition, words) in [
+        (
+            "libvirt",
+            decimal.as_str(),
+            "8000000000 bytes is rounded up to 7630 MiB",
+        ),
+        (
+            "ova",
+            odd_disk.as_str(),
+            "disk spool is rounded up from 10000000 to 1000",
+        ),
+        (
+            "hyperv",
+            hyperv::APP,
+            "500 IOPS of 8 KiB each, becomes 500 IOPS",
+        ),
+        (
+            "proxmox",
+            "cores: 2\ncpuunits: 50000",
+            "cpuunits 50000 for the whole VM, assuming a host default of 100, becomes the CPU weight 5000 ",
+        ),
+    ] {
+        Source::new(system, definition).reports("", &["changed", words]);
+    }
+}

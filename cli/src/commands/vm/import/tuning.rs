@@ -8,6 +8,9 @@ use serde_json::Value;
 use super::source_vm::SourceVm;
 use crate::output;
 
+/// The highest weight of cgroup v2, and of a VM.
+pub(super) const CPU_WEIGHT_MAX: u32 = 10_000;
+
 /// A setting of format level 4. The numbers are positions among the VM's NICs or disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tuning {
@@ -43,8 +46,16 @@ impl SourceVm {
         }
     }
 
-    pub(super) fn set_cpu_weight(&mut self, weight: u32) {
-        self.compute.cpu_weight = Some(weight).filter(|it| ![0, Compute::CPU_WEIGHT].contains(it));
+    /// Converts the weight of the whole VM, on a scale where `normal` is the default, to one for each vCPU.
+    /// `original` names the source's setting and its value.
+    pub(super) fn set_cpu_weight(&mut self, original: &str, shares: u32, normal: u32) {
+        let divisor = u64::from(normal) * u64::from(self.vcpus.max(1));
+        let weight = (u64::from(shares) * u64::from(Compute::CPU_WEIGHT) + divisor / 2) / divisor;
+        let weight = weight.clamp(1, u64::from(CPU_WEIGHT_MAX)) as u32;
+        self.compute.cpu_weight = (weight != Compute::CPU_WEIGHT).then_some(weight);
+        self.changed.push(format!(
+            "{original} for the whole VM, assuming a host default of {normal}, becomes the CPU weight {weight} for each vCPU (vm set --cpu-weight)"
+        ));
     }
 
     pub(super) fn set_notes(&mut self, notes: Option<&str>) {

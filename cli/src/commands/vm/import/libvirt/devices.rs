@@ -5,6 +5,7 @@ use cluster_model::replicated::state::{DiskLimits, VlanSet};
 use super::super::error::ImportError;
 use super::super::settings::Setting;
 use super::super::source_vm::{Content, Disk, Nic, SourceVm, vlan};
+use crate::output;
 use crate::upload::ImageFormat;
 
 /// Devices that every VM has in some form.
@@ -193,12 +194,11 @@ fn rate_bytes_s(vm: &mut SourceVm, device: &Setting) -> Option<u64> {
     for path in paths {
         device.text(path);
     }
-    if inbound != outbound {
-        vm.changed.push(format!(
-            "an interface's limits of {inbound} and {outbound} kB/s become the higher one in both directions"
-        ));
-    }
-    inbound.max(outbound).checked_mul(1_000)
+    let bytes_s = inbound.max(outbound).checked_mul(1_000)?;
+    vm.changed.push(format!(
+        "an interface's limits of {inbound} kB/s in and {outbound} kB/s out become {}/s in both directions", output::bytes(bytes_s)
+    ));
+    Some(bytes_s)
 }
 
 fn interface(vm: &mut SourceVm, device: &Setting, boots: bool) -> Result<(), ImportError> {

@@ -205,13 +205,40 @@ fn limits_and_compute_options_are_kept() {
             "2 NUMA nodes",
             "up to 4 GiB of memory",
             "huge pages of 2 MiB",
-            "the CPU weight 200",
             "the notes",
-            "become the higher one",
+            "changed  <shares> 2048",
+            "the CPU weight 50 ",
+            "1000 kB/s in and 2000 kB/s out become 1.9 MiB/s",
             "dropped  nothing",
         ],
     );
     assert_eq!(source.vm("").nics[0].rate_bytes_s, Some(2_000_000));
     let tagged_native = domain("", &devices.replace("'untagged'", "'tagged'"));
     assert!(tagged_native.vm("").nics.is_empty());
+}
+
+#[test]
+fn cpu_shares_keep_their_proportions() {
+    for (vcpus, shares, weight) in [
+        (1, 1_024, 100),
+        (1, 1_020, 100),
+        (8, 8_192, 100),
+        (2, 2_000, 98),
+        (1, 512, 50),
+        (1, 262_144, 10_000),
+        (4, 200, 100),
+    ] {
+        let settings = format!("<vcpu>{vcpus}</vcpu><cputune><shares>{shares}</shares></cputune>");
+        let source = domain(&settings, DISK);
+        let vm = source.vm("");
+        assert_eq!(vm.compute.cpu_weight.unwrap_or(100), weight, "{shares}");
+        assert!(!vm.report().contains("kept     the CPU weight"));
+        source.reports(
+            "",
+            &[
+                &format!("changed  <shares> {shares} "),
+                &format!("CPU weight {weight}"),
+            ],
+        );
+    }
 }

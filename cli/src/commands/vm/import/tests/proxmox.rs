@@ -195,7 +195,7 @@ fn limits_and_compute_options_reach_the_specification() {
         sockets: Some(2),
         numa_nodes: Some(2),
         huge_page_mib: Some(1_024),
-        cpu_weight: Some(200),
+        cpu_weight: Some(25),
         ..Default::default()
     };
     assert_eq!((pc.compute, pc.network_boot()), (Some(expected), "first"));
