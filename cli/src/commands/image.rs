@@ -9,7 +9,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
 
-pub(crate) use self::import::{Expected, find_or_import, parse_format, resolve};
+pub(crate) use self::import::{
+    Expected, find_or_import, import_extracted_iso, parse_format, resolve,
+};
 use self::import::{Source, list, parse_kind};
 use super::volume::trash;
 use crate::Context;

@@ -97,7 +97,42 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
             disk.path
         );
     }
-    settings_are_validated_first_and_then_kept(&cluster, folder.path()).await
+    settings_are_validated_first_and_then_kept(&cluster, folder.path()).await?;
+    a_packaged_cd_is_stored_once_and_inserted(&cluster, folder.path()).await
+}
+
+/// A VM that has only a CD.
+const LIVE_OVF: &str = r#"<Envelope><References><File id="a" href="Live.iso"/></References>
+  <VirtualSystem id="live"><VirtualHardwareSection>
+    <Item><ResourceType>4</ResourceType><VirtualQuantity>128</VirtualQuantity></Item>
+    <Item><ResourceType>15</ResourceType><HostResource>ovf:/file/a</HostResource></Item>
+  </VirtualHardwareSection></VirtualSystem>
+</Envelope>"#;
+
+async fn a_packaged_cd_is_stored_once_and_inserted(
+    cluster: &TestCluster,
+    folder: &Path,
+) -> anyhow::Result<()> {
+    let mut cd = vec![0_u8; 64 << 10];
+    cd[32 << 10..][..7].copy_from_slice(b"\x01CD001\x01");
+    std::fs::write(folder.join("Live.iso"), cd)?;
+    std::fs::write(folder.join("live.ovf"), LIVE_OVF)?;
+    let folder = folder.display().to_string();
+    let package = format!("{folder}/live.ova");
+    run(
+        "tar",
+        &["-cf", &package, "-C", &folder, "live.ovf", "Live.iso"],
+    )?;
+    for name in ["first", "second"] {
+        let import = format!("vm import ova {package} --name {name} --no-start");
+        cluster.does(&import).await?;
+        let shown = cluster.does(&format!("vm show {name}")).await?;
+        ensure!(shown.contains("cd-live-"), "{shown}");
+    }
+    let images = cluster.does("image list").await?;
+    let rows = images.lines().filter(|row| row.contains("cd-live-"));
+    ensure!(rows.count() == 1, "{images}");
+    Ok(())
 }
 
 /// A `qemu-img` that never ends, and leaves its process ID in its working directory.

@@ -301,6 +301,41 @@ pub(crate) async fn find_or_import(
     Ok(image)
 }
 
+/// Imports a temporary copy of the ISO file `original`, unless a file of that name and contents was imported before.
+pub(crate) async fn import_extracted_iso(
+    c: &Context,
+    connection: &mut Connection,
+    path: &Path,
+    original: &str,
+    volume: &str,
+) -> Result<ImageView, CliError> {
+    let expected = Expected {
+        kind: ImageKind::Iso,
+        format: Some(ImageFormat::Raw),
+        checksum: None,
+    };
+    let file = path.to_owned();
+    let checksum = blocking(move || Checksum::of_file(&file, None)).await?;
+    let checksum = checksum.map_err(|error| CliError::Local(format!("{original} {error}")))?;
+    let identity = Identity::Contents(checksum);
+    let stem = upload::name_of(Path::new(original));
+    let name = format!("cd-{stem:.36}-{:016x}", identity.mark(&expected));
+    let known = list(connection).await?;
+    if let Some(image) = known
+        .into_iter()
+        .find(|it| it.name == name && is_complete(it) && it.fault.is_empty())
+    {
+        return Ok(image);
+    }
+    let fetched = Fetched {
+        path: path.to_owned(),
+        shown: original.into(),
+        identity,
+        download: None,
+    };
+    store(c, fetched, name, &expected, Some(volume)).await
+}
+
 /// An interrupted import has no checksum yet, and is resumed instead of used.
 fn is_complete(image: &ImageView) -> bool {
     !image.sha256.is_empty()

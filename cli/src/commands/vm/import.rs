@@ -168,6 +168,18 @@ impl Import {
         }
         Ok(files)
     }
+
+    /// Extracts the file of each CD.
+    fn cd_files(&mut self) -> Result<Vec<PathBuf>, ImportError> {
+        let Some(package) = &mut self.package else {
+            return Ok(Vec::new());
+        };
+        self.vm
+            .cd_files
+            .iter()
+            .map(|it| package.unpack(it))
+            .collect()
+    }
 }
 
 fn parse(args: &ImportArgs, file: &Path) -> Result<(SourceVm, Option<Package>), ImportError> {
@@ -258,6 +270,9 @@ pub async fn run(c: &Context, args: ImportArgs) -> Result<ExitCode, CliError> {
         return Err(refused(missing));
     }
     let files = import.files().map_err(refused)?;
+    let cd_files = import.cd_files().map_err(refused)?;
+    create::inspect_extracted(&import.vm, &files)?;
+    create::upload_cds(c, &mut connection, &mut import.vm, (&volume, &cd_files)).await?;
     create::run(
         c,
         &mut connection,
@@ -310,6 +325,10 @@ fn print_dry_run(
             "the contents of the package's disks, which are verified when they are extracted"
                 .into(),
         );
+    }
+    if !vm.cd_files.is_empty() {
+        vm.unchecked
+            .push("the contents of the package's CDs, and whether you may import images".into());
     }
     match c.output {
         Format::Json => output::json(&vm)?,

@@ -55,7 +55,7 @@ pub(super) async fn validate(
             vm.name
         )));
     }
-    if vm.disks.is_empty() {
+    if vm.disks.is_empty() && vm.cd_files.is_empty() {
         return Err(CliError::Local(format!(
             "{} has no disk to boot from; import at least one disk, or use: clusterctl vm create NAME --image FILE",
             vm.name
@@ -156,10 +156,15 @@ async fn dry_run(
     vm: &SourceVm,
     (volume, start): (&str, bool),
 ) -> Result<bool, CliError> {
+    let mut vm = vm.clone();
+    if vm.disks.is_empty() {
+        // A VM needs a boot device, and its CD is not in the cluster yet.
+        vm.disks.push(Disk::default());
+    }
     let request = VmApplyRequest {
         change: c.change_of("check"),
         name: vm.name.clone(),
-        spec: Some(spec(vm, volume)),
+        spec: Some(spec(&vm, volume)),
         start,
         dry_run: true,
         defined: None,
@@ -215,6 +220,8 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
             firmware: firmware.into(),
             os: proto::admin::Os::from(vm.os).into(),
             tpm: vm.tpm,
+            cdroms: vm.cd_images.clone(),
+            cdrom_first: vm.boots_from_cd && !vm.cd_images.is_empty(),
             local_time: vm.rtc_local,
             smbios_serial: vm.smbios_serial.clone(),
             cloud_init: vm.cloud_init.clone(),

@@ -1,15 +1,17 @@
-//! Uploads the disks of an imported VM to the operation that creates it.
+//! Uploads the disks and CDs of an imported VM, and creates it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use proto::admin::VmImportRequest;
+use proto::admin::{ImageKind, VmImportRequest};
 
+use super::report::printable;
 use super::source_vm::{Content, Disk, SourceVm};
 use super::{cluster, disk_files};
 use crate::client::{self, CliError, Connection};
+use crate::commands::image;
 use crate::commands::vm::clone;
-use crate::upload::{self, DiskSource, LocalImage};
+use crate::upload::{self, DiskSource, ImageFormat, LocalImage};
 use crate::{Context, operations};
 
 /// The format level that introduced the operation.
@@ -26,12 +28,6 @@ pub(super) async fn run(
     (volume, files): (&str, &[(usize, PathBuf)]),
     start: bool,
 ) -> Result<ExitCode, CliError> {
-    // Extracted files have not been inspected yet.
-    for (number, file) in files {
-        if let Content::Packed(_) = vm.disks[*number].content {
-            upload::inspect(file, vm.disks[*number].format)?;
-        }
-    }
     // A VM with only blank disks is created in one request at every level.
     if files.is_empty() || !operations::has_level(connection, LEVEL).await? {
         return create_in_steps(c, connection, vm, (volume, files), start).await;
@@ -70,6 +66,46 @@ pub(super) async fn run(
     };
     drop(disks);
     clone::show_created(c, connection, &vm.name, start).await
+}
+
+/// Checks the disks that were extracted from a package, as the others were before the report.
+pub(super) fn inspect_extracted(vm: &SourceVm, files: &[(usize, PathBuf)]) -> Result<(), CliError> {
+    for (number, file) in files {
+        if let Content::Packed(_) = vm.disks[*number].content {
+            upload::inspect(file, vm.disks[*number].format)?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores the extracted CDs as images, and inserts them. The VM does without one that is no ISO image, or that the
+/// caller may not import.
+pub(super) async fn upload_cds(
+    c: &Context,
+    connection: &mut Connection,
+    vm: &mut SourceVm,
+    (volume, files): (&str, &[PathBuf]),
+) -> Result<(), CliError> {
+    for (packed, file) in vm.cd_files.iter().zip(files) {
+        let name = printable(&packed.name);
+        let opened = LocalImage::open_as(file, Some(ImageFormat::Raw));
+        if let Err(why) = opened.map_or(Err("is not an ISO image"), |it| it.is(ImageKind::Iso)) {
+            client::warn(format!("the CD {name} is dropped, because it {why}"));
+            continue;
+        }
+        match image::import_extracted_iso(c, connection, file, &name, volume).await {
+            Ok(image) => {
+                eprintln!("imported {name} as image {}", image.name);
+                vm.cd_images.push(image.name);
+            }
+            Err(CliError::Refused { code, .. }) if code == "E-DENIED" => client::warn(format!(
+                "the CD {name} is dropped, because you may not import images; have an administrator import it, and run: clusterctl vm set {} --cdrom IMAGE",
+                vm.name
+            )),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn open(disk: &Disk, file: &Path) -> Result<LocalImage, CliError> {

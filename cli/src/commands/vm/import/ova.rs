@@ -77,6 +77,7 @@ impl Package {
     }
 
     /// Checks the sizes of the disks' files, and returns an error for each one that its directory lacks.
+    /// A CD that the package lacks is dropped.
     pub fn inspect(&self, vm: &mut SourceVm) -> Result<Vec<ImportError>, ImportError> {
         let mut missing = Vec::new();
         for disk in &mut vm.disks {
@@ -94,12 +95,24 @@ impl Package {
                 }
                 found => found.map_err(ImportError::file(&name))?,
             };
-            if let Some(stated) = packed.file_bytes.filter(|stated| present < *stated) {
-                let cause = format!("truncated: {present} of {stated} bytes; copy it again");
-                return Err(ImportError::File { name, cause });
-            }
+            check_length(packed, present)?;
             packed.has_checksum =
                 self.manifest.has(&name) || parts.iter().all(|part| self.manifest.has(part));
+        }
+        for file in std::mem::take(&mut vm.cd_files) {
+            let cause = match self.parts(&file) {
+                Ok((_, 0)) => "the file is empty".to_owned(),
+                Ok((_, present)) => {
+                    check_length(&file, present)?;
+                    vm.cd_files.push(file);
+                    continue;
+                }
+                Err(error) => error.to_string(),
+            };
+            vm.dropped.push(format!(
+                "the medium in the CD drive: {} ({cause})",
+                file.name
+            ));
         }
         Ok(missing)
     }
@@ -174,6 +187,16 @@ impl Package {
             ));
         }
         Ok(file)
+    }
+}
+
+fn check_length(file: &Packed, present: u64) -> Result<(), ImportError> {
+    match file.file_bytes {
+        Some(stated) if present < stated => Err(ImportError::File {
+            name: file.name.clone(),
+            cause: format!("truncated: {present} of {stated} bytes; copy it again"),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -93,13 +93,7 @@ pub(super) fn parse(text: &str) -> Result<SourceVm, ImportError> {
             }
             ETHERNET if machine.is_some() => item.take(),
             ETHERNET => interface(&mut vm, item, is_ovirt)?,
-            CD_DRIVE | DVD_DRIVE => {
-                let resource = item.peek("HostResource");
-                let file =
-                    resource.and_then(|it| disks::resource_file(&envelope, it)?.text("@href"));
-                vm.add_cd_drive(file.or(resource));
-                item.take();
-            }
+            CD_DRIVE | DVD_DRIVE => disks::read_cd_drive(&mut vm, &envelope, system, item),
             DISK_DRIVE | LOGICAL_DISK => drives.push(item),
             _ if item.peek("ResourceSubType") == Some("vmware.vtpm")
                 || item.peek("Type") == Some("tpm") =>

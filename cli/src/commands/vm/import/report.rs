@@ -63,6 +63,11 @@ impl SourceVm {
                 .map(|serial| format!("serial number {serial}")),
         );
         kept.extend(self.disks.iter().map(|disk| format!("disk {disk}")));
+        kept.extend(
+            self.cd_files
+                .iter()
+                .map(|file| format!("CD image {}", file.name)),
+        );
         kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
         kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));
         // A weight is always converted, and so is among the changes.

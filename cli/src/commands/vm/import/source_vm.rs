@@ -42,6 +42,14 @@ pub(crate) struct SourceVm {
     /// The boot disk comes first.
     pub disks: Vec<Disk>,
     pub cd_drive: bool,
+    /// The ISO images that the package carries for the CD drives.
+    #[serde(serialize_with = "as_names", skip_serializing_if = "Vec::is_empty")]
+    pub cd_files: Vec<Packed>,
+    /// Their names in the cluster, once they are uploaded.
+    #[serde(skip)]
+    pub cd_images: Vec<String>,
+    #[serde(skip)]
+    pub boots_from_cd: bool,
     pub nics: Vec<Nic>,
     #[serde(skip_serializing_if = "is_default")]
     pub network_boot: NetworkBoot,
@@ -144,13 +152,13 @@ impl Default for Content {
     }
 }
 
-/// A disk's file, as a package describes it.
+/// The file of a disk or CD, as a package describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Packed {
     pub name: String,
     /// The size of the file, if it is stated.
     pub file_bytes: Option<u64>,
-    /// The size of the disk.
+    /// The size of the disk, or the largest size of a CD.
     pub size_bytes: u64,
     pub gzip: bool,
     pub vmdk: bool,
@@ -399,6 +407,10 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 fn as_shown<S: serde::Serializer>(choice: &impl fmt::Display, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(choice)
+}
+
+fn as_names<S: serde::Serializer>(files: &[Packed], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(files.iter().map(|file| &file.name))
 }
 
 /// Parses a VLAN ID.

@@ -1,15 +1,20 @@
-//! Reads the disks of an OVF descriptor.
+//! Reads the disks and CDs of an OVF descriptor.
 //!
 //! ```text
 //!  Item (a disk) ─ HostResource ─► DiskSection/Disk ─ fileRef ─► References/File ─ href ─► a file of the package
 //!        └─ Parent ─► Item (its controller)
 //! ```
 
+use cluster_model::replicated::limits::CDROMS;
+
 use super::super::error::ImportError;
 use super::super::settings::Setting;
 use super::super::source_vm::{Content, Disk, Packed, SourceVm};
-use super::{IDE, bytes, ovirt};
+use super::{CD_DRIVE, DVD_DRIVE, IDE, bytes, ovirt};
 use crate::upload::ImageFormat;
+
+/// The size of a dual-layer DVD. A compressed CD image states no capacity, so this limits its expansion.
+const CD_BYTES_MAX: u64 = 8 << 30;
 
 /// The parts of a descriptor that disks refer to.
 pub(super) struct Descriptor<'a> {
@@ -68,11 +73,19 @@ pub(super) fn read(
             .or(descriptor.controller(item));
         vm.add_disk(disk, controller.unwrap_or("an unnamed controller"))?;
     }
-    let without_item = entries.iter().filter(|entry| {
-        disks
-            .iter()
-            .all(|(_, _, used)| !std::ptr::eq(**entry, *used))
-    });
+    let cds = descriptor
+        .items
+        .iter()
+        .filter(|item| matches!(item.peek("ResourceType"), Some(CD_DRIVE | DVD_DRIVE)));
+    let cds = cds.filter_map(|item| resource_entry(envelope, item.peek("HostResource")?));
+    let used: Vec<&Setting> = disks
+        .iter()
+        .map(|(_, _, entry)| *entry)
+        .chain(cds)
+        .collect();
+    let without_item = entries
+        .iter()
+        .filter(|entry| used.iter().all(|used| !std::ptr::eq(**entry, *used)));
     let mut unattached = Vec::new();
     for entry in without_item {
         match descriptor.virtualbox_controller(entry) {
@@ -93,8 +106,73 @@ pub(super) fn read(
     Ok(())
 }
 
+/// Adds a CD drive, with its image if that is a file of the package.
+pub(super) fn read_cd_drive(
+    vm: &mut SourceVm,
+    envelope: &Setting,
+    system: &Setting,
+    item: &Setting,
+) {
+    item.take();
+    let resource = item.peek("HostResource");
+    let entry = resource.and_then(|it| resource_entry(envelope, it));
+    let file = match entry {
+        Some(entry) => {
+            entry.take();
+            entry
+                .peek("@fileRef")
+                .and_then(|id| file_named(envelope, id))
+        }
+        None => resource.and_then(|it| resource_file(envelope, it)),
+    };
+    let image = file.and_then(|file| packed(file, CD_BYTES_MAX).ok());
+    let Some(image) = image.filter(|it| vm.cd_files.len() < CDROMS && !vm.cd_files.contains(it))
+    else {
+        return vm.add_cd_drive(file.and_then(|it| it.text("@href")).or(resource));
+    };
+    if item.flag("AutomaticAllocation") == Some(false) {
+        vm.changed.push(format!(
+            "the CD {} was disconnected, and is inserted (vm set --eject)",
+            image.name
+        ));
+    } else if system.peek("BootOrderSection/@type") == Some("cdrom") {
+        vm.boots_from_cd = true;
+    }
+    vm.cd_drive = true;
+    vm.cd_files.push(image);
+}
+
+/// Describes a `File` element.
+fn packed(file: &Setting, size_bytes: u64) -> Result<Packed, ImportError> {
+    let name = file.text("@href").unwrap_or_default();
+    Ok(Packed {
+        name: name.to_owned(),
+        file_bytes: file.text("@size").and_then(|size| size.parse().ok()),
+        size_bytes,
+        gzip: match file.text("@compression").unwrap_or("identity") {
+            "identity" => false,
+            "gzip" => true,
+            other => {
+                return Err(ImportError::Malformed(format!(
+                    "{name} is compressed with {other}; only gzip is supported"
+                )));
+            }
+        },
+        vmdk: false,
+        has_checksum: false,
+        chunked: file.text("@chunkSize").is_some(),
+    })
+}
+
+/// The entry of the DiskSection that a resource such as `ovf:/disk/ID` refers to.
+fn resource_entry<'a>(envelope: &'a Setting, resource: &str) -> Option<&'a Setting> {
+    let id = resource.trim_start_matches("ovf:").strip_prefix("/disk/")?;
+    let mut entries = envelope.all("DiskSection/Disk").into_iter();
+    entries.find(|it| it.peek("@diskId") == Some(id))
+}
+
 /// The file that a resource such as `ovf:/file/ID` refers to.
-pub(super) fn resource_file<'a>(envelope: &'a Setting, resource: &str) -> Option<&'a Setting> {
+fn resource_file<'a>(envelope: &'a Setting, resource: &str) -> Option<&'a Setting> {
     file_named(
         envelope,
         resource.trim_start_matches("ovf:").strip_prefix("/file/")?,
@@ -192,28 +270,13 @@ impl Descriptor<'_> {
         if is_file && file.peek("@compression") == Some("gzip") {
             disk.obstacle = Some("is compressed and has no stated capacity; decompress it first");
         }
-        disk.location = file.text("@href").unwrap_or_default().to_owned();
+        let stated = packed(file, size_bytes)?;
+        disk.location.clone_from(&stated.name);
         disk.content = Content::Packed(Packed {
-            name: disk.location.clone(),
             // oVirt states the space that the disk took on its storage.
-            file_bytes: file
-                .text("@size")
-                .and_then(|size| size.parse().ok())
-                .filter(|_| !self.is_ovirt),
-            size_bytes,
-            gzip: match file.text("@compression").unwrap_or("identity") {
-                "identity" => false,
-                "gzip" => true,
-                other => {
-                    return Err(ImportError::Malformed(format!(
-                        "{} is compressed with {other}; only gzip is supported",
-                        disk.location
-                    )));
-                }
-            },
+            file_bytes: stated.file_bytes.filter(|_| !self.is_ovirt),
             vmdk,
-            has_checksum: false,
-            chunked: file.text("@chunkSize").is_some(),
+            ..stated
         });
         Ok(disk)
     }

@@ -178,3 +178,25 @@ fn references_to_files_and_virtualbox_images_are_followed() {
         </StorageController></StorageControllers></Hardware></Machine></VirtualSystem></Envelope>";
     Source::new("ova", text).reports("", &["x: a.img", "b: b.img", "y: c.img", "CD drive: d.iso"]);
 }
+
+#[test]
+fn the_cds_of_a_package_are_kept() {
+    let text = "<Envelope><References><File id='a' href='a.iso' size='2097152'/><File id='b' href='b.iso'/></References>
+        <DiskSection><Disk diskId='x' fileRef='b' capacity='0'/></DiskSection>
+        <VirtualSystem id='vm'><VirtualHardwareSection>
+        <Item><ResourceType>4</ResourceType><VirtualQuantity>128</VirtualQuantity></Item>
+        <Item><ResourceType>15</ResourceType><HostResource>ovf:/file/a</HostResource></Item>
+        <Item><ResourceType>16</ResourceType><HostResource>/disk/x</HostResource></Item>
+        </VirtualHardwareSection><BootOrderSection type='cdrom'/></VirtualSystem></Envelope>";
+    let source = Source::new("ova", text).disk("a.iso", 2).disk("b.iso", 1);
+    source.reports(
+        "",
+        &["CD image a.iso", "CD image b.iso", "dropped  nothing"],
+    );
+    let mut import = source.import("").unwrap();
+    assert!(import.vm.boots_from_cd && import.vm.disks.is_empty());
+    assert_eq!(import.cd_files().unwrap().len(), 2);
+    let source = source.disk("b.iso", 0);
+    source.reports("", &["dropped", "b.iso (the file is empty)"]);
+    source.disk("a.iso", 1).refuses("", "a.iso: truncated");
+}
