@@ -36,7 +36,8 @@ pub(super) fn read(
     let margin = lines.iter().map(|(number, _)| indents[number - 1]).min();
     let (mut valid, mut skipped) = (Vec::new(), Vec::new());
     for &(number, line) in lines {
-        if is_typical && !(is_setting(line) && Some(indents[number - 1]) == margin) {
+        let is_valid = is_setting(line) && Some(indents[number - 1]) == margin;
+        if is_typical && !is_valid {
             // The value may be a secret.
             let start = line.split([':', '=', ' ', '\t']).next().unwrap_or_default();
             skipped.push(format!("line {number} ({start:.40}), which Proxmox VE skips too: it is indented or not `key: value`"));
