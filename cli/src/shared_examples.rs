@@ -20,6 +20,7 @@ fn check(kind: &str, verdict: impl Fn(&str) -> Value) {
 fn verdicts_match_the_shared_examples() {
     check("sizes", |text| json!(parse_bytes(text).ok()));
     check("memory", |text| json!(parse_mib(text).ok()));
+    check("milliseconds", |text| json!(span::millis_u32(text).ok()));
     check("durations", |text| json!(span::lifetime_s(text).ok()));
     check("timeouts", |text| json!(span::timeout_s(text).ok()));
     check("ssh_keys", |text| json!(ssh_keys::parse(text).is_ok()));

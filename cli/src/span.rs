@@ -11,7 +11,7 @@ pub fn millis(text: &str) -> Result<u64, String> {
 
 /// Parses a duration in milliseconds for a 32-bit field. A plain number is milliseconds.
 pub(crate) fn millis_u32(text: &str) -> Result<u32, ValueError> {
-    let ms = text.parse().or_else(|_| quantity::millis(text))?;
+    let ms = text.trim().parse().or_else(|_| quantity::millis(text))?;
     u32::try_from(ms).map_err(|_| ValueError::TooLong(text.into()))
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn lifetime_s(text: &str) -> Result<u64, ValueError> {
 
 /// Parses a timeout from one second to one day. A plain number is seconds.
 pub(crate) fn timeout_s(text: &str) -> Result<u32, ValueError> {
-    match text.parse().or_else(|_| quantity::seconds(text))? {
+    match text.trim().parse().or_else(|_| quantity::seconds(text))? {
         seconds @ 1..=86_400 => Ok(seconds as u32),
         _ => Err(ValueError::TimeoutRange(text.into())),
     }

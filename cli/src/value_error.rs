@@ -1,11 +1,13 @@
 //! The errors of the parsers for option values. clap prints them after the option's name.
 
-use user_text::quantity::QuantityError;
+use user_text::quantity::{FieldError, QuantityError};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ValueError {
     #[error(transparent)]
     Quantity(#[from] QuantityError),
+    #[error(transparent)]
+    Field(#[from] FieldError),
     #[error(transparent)]
     SanName(#[from] cluster_model::replicated::state::InvalidSanName),
     /// The value does not have the described form.

@@ -16,7 +16,6 @@ use proto::admin::{
 
 use crate::Context;
 use crate::client::{CliError, Connection, exit};
-use crate::commands::vm::parse_bytes;
 use crate::output::{self, Format};
 
 /// Subcommands of `migration`.
@@ -45,8 +44,8 @@ pub enum Command {
     Limit {
         /// The migration's ID, from `migration list`.
         id: String,
-        /// Maximum bytes per second, such as 50MiB. With 0, only the node's limit applies.
-        #[arg(long, value_parser = parse_bytes)]
+        /// Maximum rate, such as 50MiB/s or 1Gbit/s. With 0, only the node's limit applies.
+        #[arg(long, value_parser = user_text::quantity::bytes_s)]
         bandwidth: u64,
     },
     /// Cancel a migration and leave the VM on its source node. Refused once the cutover is

@@ -9,7 +9,7 @@
 //! | `file` | Reads text files in UTF-8 or UTF-16 |
 //! | [`mac`] | Parses MAC addresses |
 //! | [`name`] | Suggests valid names |
-//! | [`quantity`] | Parses sizes and durations |
+//! | [`quantity`] | Parses sizes, rates and durations |
 //! | [`smb_password`] | Reads password files, including those of mount.cifs |
 //! | [`volume`] | Converts NFS locations to volume URLs |
 

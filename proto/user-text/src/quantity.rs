@@ -1,4 +1,4 @@
-//! Parses sizes such as `40GiB` and durations such as `1h30m`.
+//! Parses sizes such as `40GiB`, rates such as `100Mbit/s` and durations such as `1h30m`.
 
 /// Disk sizes are multiples of a sector.
 const SECTOR_BYTES: u64 = 512;
@@ -16,6 +16,29 @@ const TIME_UNITS: [(&[&str], u64); 7] = [
     (&["w", "week", "weeks"], 7 * 86_400_000),
     (&["y", "year", "years"], 365 * 86_400_000),
 ];
+
+/// The words for 0 in a rate, and in the [`OPTIONAL_FIELDS`].
+const OFF_WORDS: [&str; 5] = ["off", "none", "auto", "never", "unlimited"];
+/// The fields in which 0 turns something off, or leaves the choice to the cluster.
+const OPTIONAL_FIELDS: [&str; 12] = [
+    "agent_timeout_s",
+    "cores",
+    "huge_page_mib",
+    "iops",
+    "max_memory_mib",
+    "max_vcpus",
+    "numa_nodes",
+    "read_iops",
+    "sockets",
+    "threads",
+    "verify_every_s",
+    "write_iops",
+];
+
+/// The text is not a value of its field. The message names what is, and does not repeat the text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected {0}")]
+pub struct FieldError(&'static str);
 
 /// An invalid size or duration. The first field is the offending text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,19 +114,137 @@ pub fn seconds(text: &str) -> Result<u64> {
     whole(text, 1_000, "seconds")
 }
 
-/// Parses the value of a key whose name ends in its unit, such as `memory_mib` or `quarantine_s`. A plain number is in
-/// that unit. Returns `None` for other keys.
+/// Parses a rate such as `50MB/s`, `10MiB` or `100Mbit/s` as bytes per second. `off` is 0.
+pub fn bytes_s(text: &str) -> std::result::Result<u64, FieldError> {
+    field("bytes_s", text)
+}
+
+/// Whether the text is a word such as `off`, which stands for 0 where that disables something.
+pub fn is_off(text: &str) -> bool {
+    OFF_WORDS
+        .iter()
+        .any(|word| word.eq_ignore_ascii_case(text.trim()))
+}
+
+/// Parses the value of any numeric field. Its name declares its unit, as in `memory_mib`, and a plain number is in that unit.
+pub fn field(name: &str, text: &str) -> std::result::Result<u64, FieldError> {
+    match Unit::of(name) {
+        _ if is_off(text) && OPTIONAL_FIELDS.contains(&name) => Ok(0),
+        Some(unit) => unit.parse(text).map_err(|_| FieldError(unit.examples())),
+        None => text
+            .trim()
+            .parse()
+            .map_err(|_| FieldError("a whole number")),
+    }
+}
+
+/// Like [`field`], but rounds all bytes up to sectors, and returns `None` for a key without a unit.
 pub fn for_key(key: &str, text: &str) -> Option<Result<u64>> {
-    let parse: fn(&str) -> Result<u64> = match key.rsplit_once('_')? {
-        (_, "bytes") => return Some(disk_bytes(text)),
-        (_, "mib") => mib,
-        (stem, "s") if stem.ends_with("_mib") => |text| mib(text.trim_end_matches("/s")),
-        (_, "ms") => millis,
-        (_, "s") => seconds,
-        (_, "h") => |text| whole(text, 3_600_000, "hours"),
-        _ => return None,
-    };
-    Some(text.trim().parse().or_else(|_| parse(text)))
+    Unit::of(key).map(|unit| match unit {
+        Unit::Bytes => disk_bytes(text),
+        _ => unit.parse(text),
+    })
+}
+
+/// Converts a number such as `2048.0`, which a program writes after a division, if it is exactly an integer.
+pub fn whole_number(number: f64) -> Option<u64> {
+    const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+    (number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number)).then_some(number as u64)
+}
+
+/// The unit in which a field is stored.
+#[derive(Clone, Copy)]
+enum Unit {
+    Bytes,
+    DiskBytes,
+    Kib,
+    Mib,
+    BytesPerSecond,
+    MibPerSecond,
+    Millis,
+    Seconds,
+    Hours,
+    Percent,
+}
+
+impl Unit {
+    fn of(name: &str) -> Option<Unit> {
+        let words: Vec<&str> = name.split('_').collect();
+        Some(match words[..] {
+            // A point in time is not a duration: `1h` would be in 1970.
+            [.., "at" | "since", "ms"] => return None,
+            ["size", "bytes"] => Unit::DiskBytes,
+            [.., "bytes"] => Unit::Bytes,
+            [.., "kib"] => Unit::Kib,
+            [.., "mib"] => Unit::Mib,
+            [.., "bytes", "s"] => Unit::BytesPerSecond,
+            [.., "mib", "s"] => Unit::MibPerSecond,
+            [.., "ms"] | [.., "ms", "min"] => Unit::Millis,
+            [.., "s"] => Unit::Seconds,
+            [.., "h"] => Unit::Hours,
+            [.., "percent"] => Unit::Percent,
+            _ => return None,
+        })
+    }
+
+    fn parse(self, text: &str) -> Result<u64> {
+        let text = text.trim();
+        let number = match self {
+            Unit::MibPerSecond => text.trim_end_matches("/s"),
+            Unit::Percent => text.strip_suffix('%').unwrap_or(text),
+            _ => text,
+        };
+        let has_unit = number.contains(char::is_alphabetic);
+        match (self, number.trim_end().parse::<u64>()) {
+            (Unit::DiskBytes, _) => disk_bytes(text),
+            (_, Ok(plain)) => Ok(plain),
+            (Unit::Bytes, _) => bytes(text),
+            (Unit::Kib, _) if has_unit => Ok(bytes(text)?.div_ceil(1 << 10)),
+            (Unit::Mib, _) => mib(text),
+            (Unit::BytesPerSecond, _) => rate(text),
+            (Unit::MibPerSecond, _) if has_unit => match rate(text)? {
+                1..MIB => Err(QuantityError::BelowMib(text.into())),
+                bytes => Ok(bytes.div_ceil(MIB)),
+            },
+            (Unit::Millis, _) => millis(text),
+            (Unit::Seconds, _) => seconds(text),
+            (Unit::Hours, _) => whole(text, 3_600_000, "hours"),
+            (Unit::Kib, _) => Err(QuantityError::Fraction(text.into(), "KiB")),
+            (Unit::MibPerSecond, _) => Err(QuantityError::Fraction(text.into(), "MiB/s")),
+            (Unit::Percent, _) => Err(QuantityError::Fraction(text.into(), "percent")),
+        }
+    }
+
+    fn examples(self) -> &'static str {
+        match self {
+            Unit::Bytes | Unit::DiskBytes => "a size such as 512MiB or 40GiB",
+            Unit::Kib => "a size such as 512KiB or 4MiB",
+            Unit::Mib => "a size of at least 1 MiB, such as 512MiB or 4GiB",
+            Unit::BytesPerSecond => "a rate such as 50MB/s or 100Mbit/s, or off",
+            Unit::MibPerSecond => "a rate of at least 1 MiB/s, such as 50MiB/s or 1Gbit/s, or off",
+            Unit::Millis => "a duration such as 300ms or 2s",
+            Unit::Seconds => "a duration of whole seconds, such as 30s, 10m or 7d",
+            Unit::Hours => "a duration of whole hours, such as 6h or 1d",
+            Unit::Percent => "a whole percentage, such as 150%",
+        }
+    }
+}
+
+fn rate(text: &str) -> Result<u64> {
+    if is_off(text) {
+        return Ok(0);
+    }
+    let lowercase = text.to_ascii_lowercase();
+    let amount = lowercase.strip_suffix("/s").unwrap_or(&lowercase);
+    let spelled = amount.strip_suffix("bit").or(amount.strip_suffix("bits"));
+    // `Mb/s` is bits, but `mb/s` is how people type `MB/s`.
+    let short = text
+        .strip_suffix("b/s")
+        .filter(|rest| rest.ends_with(['K', 'M', 'G']));
+    match spelled.or(short).or(text.strip_suffix("bps")) {
+        Some(bits) => Ok(bytes(&format!("{bits}B"))?.div_ceil(8)),
+        None => bytes(text.strip_suffix("ps").unwrap_or(amount)),
+    }
 }
 
 fn whole(text: &str, unit_ms: u64, unit: &'static str) -> Result<u64> {
@@ -248,10 +389,27 @@ mod tests {
             ("quarantine_s", "2h", 7_200),
             ("quarantine_s", "90", 90),
             ("backup_every_h", "1d", 24),
+            ("bytes_s", "2000m", 2_000 << 20),
+            ("rate_bytes_s", "100Mbit/s", 12_500_000),
+            ("settle_ms_min", "2s", 2_000),
+            ("flash_kib", "4MiB", 4_096),
         ] {
             assert_eq!(for_key(key, text), Some(Ok(expected)), "{key}");
         }
         assert!(for_key("backup_every_h", "90m").unwrap().is_err());
         assert_eq!(for_key("user_data", "1h"), None);
+    }
+
+    #[test]
+    fn words_and_units_apply_only_where_they_have_a_meaning() {
+        assert_eq!(field("max_memory_mib", "Off"), Ok(0));
+        assert_eq!(field("storage_bytes", "100MB"), Ok(100_000_000));
+        for (name, text) in [
+            ("storage_bytes", "unlimited"),
+            ("since_ms", "1h"),
+            ("vcpus", "2k"),
+        ] {
+            assert!(field(name, text).is_err(), "{name}");
+        }
     }
 }

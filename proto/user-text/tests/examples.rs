@@ -21,6 +21,15 @@ fn verdicts_match_the_shared_examples() {
     check("memory", |text| json!(quantity::mib(text).ok()));
     check("disk_sizes", |text| json!(quantity::disk_bytes(text).ok()));
     check("durations", |text| json!(quantity::seconds(text).ok()));
+    for (kind, name) in [
+        ("rates", "bytes_s"),
+        ("mib_rates", "dirty_mib_s"),
+        ("milliseconds", "lost_ms"),
+        ("hours", "backup_every_h"),
+        ("percentages", "memory_overcommit_percent"),
+    ] {
+        check(kind, |text| json!(quantity::field(name, text).ok()));
+    }
     check("names", |text| {
         json!(name::suggest(text).as_deref() == Some(text))
     });

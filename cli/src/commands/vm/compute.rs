@@ -38,12 +38,8 @@ pub struct ComputeArgs {
     cpu_weight: Option<u32>,
 }
 
-fn is_off(text: &str) -> bool {
-    ["off", "auto", "none", "0"].contains(&text.trim().to_lowercase().as_str())
-}
-
 fn number_or_off(text: &str) -> Result<u32, ValueError> {
-    if is_off(text) {
+    if quantity::is_off(text) {
         Ok(0)
     } else {
         (text.trim().parse()).map_err(|_| ValueError::Expected("a number, auto or off"))
@@ -51,7 +47,7 @@ fn number_or_off(text: &str) -> Result<u32, ValueError> {
 }
 
 fn mib_or_off(text: &str) -> Result<u64, ValueError> {
-    if is_off(text) {
+    if quantity::is_off(text) {
         Ok(0)
     } else {
         Ok(quantity::mib(text)?)

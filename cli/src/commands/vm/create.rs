@@ -105,7 +105,7 @@ pub struct CreateArgs {
     #[arg(long, conflicts_with = "kernel", value_parser = parse_mib_u32)]
     working_set: Option<u32>,
     /// Rate at which the self-checking guest writes memory, in MiB/s.
-    #[arg(long, default_value_t = 20, conflicts_with = "kernel")]
+    #[arg(long, default_value_t = 20, value_parser = super::sizes::parse_mib_s, conflicts_with = "kernel")]
     dirty_rate: u32,
     /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
     /// first.

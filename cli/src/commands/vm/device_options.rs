@@ -1,16 +1,14 @@
 //! Parses and formats the limits of disks, and the options of NICs.
 
 use proto::admin::{DiskLimits, NicModel, NicSpec};
+use user_text::quantity;
 
 use crate::output;
 use crate::port_security;
 use crate::value_error::ValueError;
 
-/// The endings of a rate in bits. Others are bytes.
-const BIT_ENDINGS: [&str; 4] = ["bit/s", "bits/s", "bit", "bps"];
-
 fn is_off(text: &str) -> bool {
-    matches!(text, "" | "0" | "off" | "none")
+    text.is_empty() || quantity::is_off(text)
 }
 
 /// Whether a link state means "disconnected".
@@ -27,17 +25,8 @@ pub(crate) fn bytes_s(text: &str) -> Result<u64, ValueError> {
     if is_off(text) {
         return Ok(0);
     }
-    let bits = BIT_ENDINGS.iter().find_map(|it| text.strip_suffix(it));
-    // `Mb/s` is bits, but `mb/s` is how people type `MB/s`.
-    let short = (text.strip_suffix("b/s")).filter(|rest| rest.ends_with(['K', 'M', 'G']));
-    let rate = match bits.or(short) {
-        Some(bits) => user_text::quantity::bytes(&format!("{bits}B")).map(|bits| bits.div_ceil(8)),
-        None => {
-            let bytes = text.strip_suffix("/s").or(text.strip_suffix("ps"));
-            user_text::quantity::bytes(bytes.unwrap_or(text))
-        }
-    };
-    rate.map_err(|_| ValueError::Property("rate", "a value such as 50MB/s or 100Mbit/s, or off"))
+    quantity::bytes_s(text)
+        .map_err(|_| ValueError::Property("rate", "a value such as 50MB/s or 100Mbit/s, or off"))
 }
 
 /// Sets the limit `name`, and returns `false` if there is no such limit.
@@ -207,18 +196,6 @@ pub(super) fn describe_trunks_and_rate(nic: &NicSpec) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rates_are_read_as_people_type_them() {
-        for text in ["100Mbit/s", "100mbit", "100 Mbps", "100Mb/s", "0.1Gbit"] {
-            assert_eq!(bytes_s(text), Ok(12_500_000), "{text}");
-        }
-        for text in ["12.5MB/s", "12.5mb/s", "12.5MBps", "12500000"] {
-            assert_eq!(bytes_s(text), Ok(12_500_000), "{text}");
-        }
-        assert_eq!(bytes_s("1MiB/s"), Ok(1 << 20));
-        assert!(bytes_s("fast").is_err());
-    }
 
     #[test]
     fn edits_change_only_the_named_options() {

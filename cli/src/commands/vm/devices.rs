@@ -89,7 +89,8 @@ pub struct QemuArgs {
 
 fn seconds_or_off(text: &str) -> Result<u32, ValueError> {
     match text {
-        "off" | "0" => Ok(0),
+        "0" => Ok(0),
+        _ if user_text::quantity::is_off(text) => Ok(0),
         _ => span::timeout_s(text)
             .ok()
             .filter(|seconds| AGENT_TIMEOUT_S.contains(seconds))

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use proto::admin::{HotGuest, Transport, VmMigrateRequest, VmState};
 
-use super::{create, find, parse_bytes};
+use super::{create, find};
 use crate::client::{CliError, Connection};
 use crate::commands::migration;
 use crate::commands::remote::moves::{self, MappingArgs};
@@ -21,8 +21,8 @@ pub struct MoveStorageArgs {
     /// The destination volume, from `volume list`.
     #[arg(long, value_name = "VOLUME")]
     to_volume: String,
-    /// Maximum bytes per second, such as 100MiB. 0 sets no limit for this move.
-    #[arg(long, default_value = "0", value_parser = parse_bytes)]
+    /// Maximum rate, such as 100MiB/s or 1Gbit/s. 0 sets no limit for this move.
+    #[arg(long, default_value = "0", value_parser = user_text::quantity::bytes_s)]
     bandwidth: u64,
     /// Only check whether the disks can be moved, and list every obstacle.
     #[arg(long, alias = "check")]
@@ -50,8 +50,8 @@ pub struct MigrateArgs {
     /// Number of TCP connections. 0 uses the cluster setting.
     #[arg(long, default_value_t = 0)]
     channels: u32,
-    /// Maximum bytes per second, such as 100MiB. With 0, only the node's limit applies.
-    #[arg(long, default_value = "0", value_parser = parse_bytes)]
+    /// Maximum rate, such as 100MiB/s or 1Gbit/s. With 0, only the node's limit applies.
+    #[arg(long, default_value = "0", value_parser = user_text::quantity::bytes_s)]
     bandwidth: u64,
     /// Maximum downtime in milliseconds. 0 uses the VM's setting, then the cluster's.
     #[arg(long, default_value_t = 0, value_parser = crate::span::millis_u32)]

@@ -23,3 +23,8 @@ pub fn parse_mib(text: &str) -> Result<u64, String> {
 pub(super) fn parse_mib_u32(text: &str) -> Result<u32, ValueError> {
     u32::try_from(quantity::mib(text)?).map_err(|_| ValueError::TooLarge(text.into()))
 }
+
+/// Parses a rate, rounded up to whole MiB/s. A plain number is MiB/s.
+pub(super) fn parse_mib_s(text: &str) -> Result<u32, ValueError> {
+    u32::try_from(quantity::field("mib_s", text)?).map_err(|_| ValueError::TooLarge(text.into()))
+}

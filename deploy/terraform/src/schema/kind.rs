@@ -79,7 +79,9 @@ impl Kind {
             Kind::Set => json!(texts.collect::<BTreeSet<_>>()),
             Kind::Bytes => parsed(quantity::disk_bytes(written))?.into(),
             Kind::Mib => parsed(quantity::mib(written))?.into(),
-            Kind::Rate => parsed(rate(written))?.into(),
+            Kind::Rate => quantity::bytes_s(written)
+                .map_err(|it| it.to_string())?
+                .into(),
             Kind::Seconds => {
                 parsed(written.parse().or_else(|_| quantity::seconds(written)))?.into()
             }
@@ -136,15 +138,6 @@ pub fn is_unset(field: &Value) -> bool {
         json!({}),
     ]
     .contains(field)
-}
-
-/// Parses `50MiB/s` or `100Mbit/s` as bytes per second.
-fn rate(written: &str) -> Result<u64, quantity::QuantityError> {
-    let size = written.trim().trim_end_matches("/s");
-    match size.strip_suffix("bit") {
-        Some(bits) => Ok(quantity::bytes(&format!("{bits}B"))?.div_ceil(8)),
-        None => quantity::bytes(size),
-    }
 }
 
 /// Writes a number in the largest unit that divides it.

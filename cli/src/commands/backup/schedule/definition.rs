@@ -72,7 +72,8 @@ struct Options {
 
 fn interval_or_never_s(text: &str) -> Result<u32, ValueError> {
     match text.trim() {
-        "" | "0" | "off" | "never" => Ok(0),
+        "" | "0" => Ok(0),
+        text if user_text::quantity::is_off(text) => Ok(0),
         text => interval_s(text),
     }
 }
