@@ -97,13 +97,13 @@ def test_failures_are_explained(ansible: Ansible, admin: Rest) -> None:
     missing, size, denied, timed_out = outcomes(
         ansible.play(
             vm("missing", state="running"),
-            vm("sized", spec=small_spec(memory_mib="1GB")),
+            vm("sized", spec=small_spec(memory_mib="lots")),
             vm("denied", spec=small_spec(), token=admin.create_token("viewer")["token"]),
             vm("huge", spec=small_spec(memory_mib="64GiB"), state="running", wait_timeout=1),
         )
     )
     assert "`spec` is required" in missing
-    assert "such as 4GiB" in size
+    assert "memory_mib: expected a size" in size
     assert denied.startswith("E-DENIED")
     assert timed_out.startswith(("E-ROOM", "E-TIMEOUT"))
 

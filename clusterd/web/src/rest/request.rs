@@ -150,9 +150,8 @@ impl Parsed {
                     self.mask = Mask::parse(&text, &endpoint.response)?;
                 }
                 ("timeout_s", _) if endpoint.route.reply == Reply::Waited => {
-                    let seconds = text
-                        .parse::<u32>()
-                        .ok()
+                    let seconds = json::from_text(&Kind::Uint32, &text, &name)?
+                        .as_u32()
                         .filter(|seconds| *seconds <= WAIT_S_MAX);
                     let seconds = seconds.ok_or_else(|| {
                         ApiError::invalid(format!("timeout_s: expected 0 to {WAIT_S_MAX}"))

@@ -99,6 +99,54 @@ fn gets_are_safe_and_request_fields_are_readable() {
 }
 
 #[test]
+fn every_number_in_a_request_declares_its_unit() {
+    /// Counts, identifiers and positions, which take only plain numbers.
+    const PLAIN: &str = "admission_nodes after_index after_sequence backups_kept channels cores cpu_overcommit \
+        cpu_weight crashes_max daily defined deletion disk drain_tries_max export generation hardware_revision id \
+        if_defined iops last length limit losses_max max_vcpus migration_channels migrations_in_max \
+        migrations_out_max monthly mtu nic_slots numa_nodes offset port priority priority_max read_iops since \
+        since_ms size slot sockets start_order starts_max threads through vcpus vlan vms weekly write_iops";
+    fn collect(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
+        for field in message.fields().filter(|it| !contract::is_instant(it)) {
+            match field.kind() {
+                Kind::Message(nested) => collect(&nested, names),
+                Kind::Uint32 | Kind::Uint64 => {
+                    names.insert(field.name().to_owned());
+                }
+                _ => {}
+            }
+        }
+    }
+    let mut names = BTreeSet::new();
+    for endpoint in ENDPOINTS.iter() {
+        collect(&endpoint.method.input(), &mut names);
+    }
+    names.retain(|name| {
+        let accepts = |text: &str| super::json::from_text(&Kind::Uint64, text, name).is_ok();
+        let has_unit = ["1GiB", "1d", "1%"].into_iter().any(accepts);
+        has_unit == PLAIN.split(' ').any(|plain| plain == name.as_str())
+    });
+    assert!(
+        names.is_empty(),
+        "end each of {names:?} in its unit, or else list it in PLAIN"
+    );
+}
+
+#[test]
+fn numbers_may_have_units_and_null_is_omitted() {
+    let apply = |spec: Value| {
+        let body = Some(json!({ "spec": spec }));
+        translate::<VmApplyRequest>("VmApply", &["db"], Request::put("/"), body).map(|it| it.spec)
+    };
+    let written = json!({"vcpus": "2", "memory_mib": "4GiB", "tags": null, "nics": [{"rate_bytes_s": "8Mbit/s"}]});
+    let plain = json!({"vcpus": 2, "memory_mib": 4096, "nics": [{"rate_bytes_s": 1_000_000}]});
+    assert_eq!(apply(written).unwrap(), apply(plain).unwrap());
+    let error = apply(json!({"memory_mib": "1h"})).unwrap_err();
+    assert!(error.message.contains("spec.memory_mib: expected a size"));
+    assert!(apply(json!({"unknown": null})).is_err());
+}
+
+#[test]
 fn the_committed_openapi_document_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
     let current = serde_json::to_string_pretty(&openapi::document()).unwrap() + "\n";

@@ -12,7 +12,7 @@ UNIT_BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 
 
 def for_request(spec: Json) -> Json:
-    """Returns the specification with sizes such as `4GiB` converted to numbers."""
+    """Returns the specification with sizes such as `4GiB` converted to numbers, which release 0.2 requires."""
     if spec.get("os_defaults") is not None:
         # The cluster accepts the field only for a new VM, so the second run of the task would fail.
         raise BatonError("spec.os_defaults is not supported; set vcpus, memory_mib, firmware and tpm explicitly")
@@ -46,11 +46,10 @@ def detached_disks(before: Json, after: Json) -> list[str]:
 
 
 def _convert_size(parent: Any, key: str, unit_bytes: int) -> None:
-    # The cluster reports values of other types, with their position.
+    # The cluster reads all other spellings, and reports invalid values with their position.
     if not isinstance(parent, dict) or not isinstance(parent.get(key), str):
         return
     match = re.fullmatch(r"([0-9]+) ?([KMGT]iB)?", parent[key])
     size_bytes = int(match[1]) * UNIT_BYTES.get(match[2], unit_bytes) if match else None
-    if size_bytes is None or size_bytes % unit_bytes:
-        raise BatonError(f"{key} must be a whole number or a size such as 4GiB, but is {parent[key]!r}")
-    parent[key] = size_bytes // unit_bytes
+    if size_bytes is not None and size_bytes % unit_bytes == 0:
+        parent[key] = size_bytes // unit_bytes

@@ -30,7 +30,7 @@ options:
     description:
       - The complete specification, as for C(clusterctl vm apply). An omitted field gets its default.
       - Disks without a C(path) and NICs without a C(mac) match existing ones by serial, slot, network or order.
-      - C(memory_mib) and C(size_bytes) accept the units KiB, MiB, GiB and TiB. C(os_defaults) is not supported.
+      - Sizes, rates and durations accept units, such as C(4GiB). C(os_defaults) is not supported.
       - Required to create a VM. Without it, only the power state changes.
     type: dict
   detach_disks:

@@ -2,6 +2,7 @@
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, ReflectMessage, Value};
 use serde_json::Value as Json;
+use user_text::quantity;
 
 use crate::error::{ApiError, quoted};
 use crate::rest::contract::{self, Source};
@@ -35,9 +36,9 @@ pub fn merge(
             })?;
         let at = format!("{at}{}{key}", if at.is_empty() { "" } else { "." });
         match &member.source {
-            Source::Field(field) if json.is_null() && field.supports_presence() => {}
+            // As in protobuf's own JSON mapping. Go writes an empty list like this, and Java any unset member.
+            _ if json.is_null() => {}
             Source::Field(field) => message.set_field(field, field_value(field, json, &at)?),
-            Source::Oneof(_) if json.is_null() => {}
             Source::Oneof(oneof) => {
                 let only = json.as_object().filter(|object| object.len() == 1);
                 let chosen = only.and_then(|object| {
@@ -64,7 +65,7 @@ pub fn from_text(kind: &Kind, text: &str, name: &str) -> Result<Value, ApiError>
     let json = match kind {
         Kind::String | Kind::Enum(_) => Json::from(text),
         // Python and Ansible capitalize booleans.
-        _ => serde_json::from_str(&text.to_ascii_lowercase()).unwrap_or_default(),
+        _ => serde_json::from_str(&text.to_ascii_lowercase()).unwrap_or_else(|_| Json::from(text)),
     };
     element(kind, &json, name)
 }
@@ -111,11 +112,11 @@ fn element(kind: &Kind, json: &Json, at: &str) -> Result<Value, ApiError> {
         Kind::Bool => (json.as_bool().map(Value::Bool), "true or false"),
         Kind::String => (json.as_str().map(|it| Value::String(it.into())), "a string"),
         Kind::Uint32 => {
-            let number = unsigned(json).and_then(|number| number.try_into().ok());
+            let number = unsigned(json, at)?.and_then(|number| number.try_into().ok());
             (number.map(Value::U32), "an integer from 0 to 4294967295")
         }
         Kind::Uint64 => (
-            unsigned(json).map(Value::U64),
+            unsigned(json, at)?.map(Value::U64),
             "a non-negative 64-bit integer",
         ),
         // A test checks that no request has a field of another type.
@@ -124,12 +125,17 @@ fn element(kind: &Kind, json: &Json, at: &str) -> Result<Value, ApiError> {
     value.ok_or_else(|| expected(at, expectation))
 }
 
-/// JSON has one number type, so `2.0` is an integer.
-fn unsigned(json: &Json) -> Option<u64> {
-    const EXACT_MAX: f64 = (1_u64 << 53) as f64;
-    let whole = |number: &f64| number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(number);
-    json.as_u64()
-        .or_else(|| json.as_f64().filter(whole).map(|number| number as u64))
+/// JSON has one number type, so `2.0` is an integer. A string may have a unit, which the last name in `at` must allow.
+fn unsigned(json: &Json, at: &str) -> Result<Option<u64>, ApiError> {
+    let Some(text) = json.as_str() else {
+        return Ok(json
+            .as_u64()
+            .or_else(|| json.as_f64().and_then(quantity::whole_number)));
+    };
+    let name = at.rsplit_once('.').map_or(at, |(_, name)| name);
+    quantity::field(name, text)
+        .map(Some)
+        .map_err(|error| ApiError::invalid(format!("{at}: {error}")))
 }
 
 fn expected(at: &str, what: &str) -> ApiError {
