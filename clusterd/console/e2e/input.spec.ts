@@ -4,7 +4,15 @@ import { readFileSync } from "node:fs";
 
 import { expect, test } from "@playwright/test";
 
-import { parseDiskSize, parseDuration, parseMemory, parseSize, parseTimeout } from "../src/lib/parse.ts";
+import {
+  parseDiskSize,
+  parseDuration,
+  parseIn,
+  parseMemory,
+  parseRate,
+  parseSize,
+  parseTimeout,
+} from "../src/lib/parse.ts";
 
 const table = new URL("../../../proto/user-text/tests/examples.json", import.meta.url);
 const examples = JSON.parse(readFileSync(table, "utf8")) as Record<string, [string, number | null][]>;
@@ -14,6 +22,11 @@ const parsers = {
   memory: parseMemory,
   disk_sizes: parseDiskSize,
   durations: parseDuration,
+  rates: parseRate,
+  mib_rates: (text: string) => parseIn("MiB/s", text),
+  milliseconds: (text: string) => parseIn("ms", text),
+  hours: (text: string) => parseIn("h", text),
+  percentages: (text: string) => parseIn("%", text),
   timeouts: parseTimeout,
 };
 

@@ -1,4 +1,4 @@
-// Parses what users type into forms. Sizes and durations follow clusterctl: see proto/user-text/tests/examples.json.
+// Parses what users type into forms. Quantities follow clusterctl: see proto/user-text/tests/examples.json.
 
 const SECONDS = { s: 1, m: 60, h: 3600, d: 86_400 };
 const MIB = 1 << 20;
@@ -47,6 +47,24 @@ export function parseMemory(text: string): number | undefined {
   return isMistake ? undefined : Math.ceil(bytes / MIB);
 }
 
+/** Returns the bytes per second of a rate such as `50MB/s` or `100Mbit/s`, or `undefined`. `off` is 0. */
+export function parseRate(text: string): number | undefined {
+  const rate = text.trim();
+  if (/^(off|none|auto|never|unlimited)$/i.test(rate)) return 0;
+  // `Mb/s` is bits, but `mb/s` is how people type `MB/s`.
+  const amount = (/^(.*)bits?(?:\/s)?$/i.exec(rate) ?? /^(.*[KMG])b\/s$/.exec(rate) ?? /^(.*)bps$/.exec(rate))?.[1];
+  if (amount === undefined) return parseSize(rate.replace(/(\/[sS]|ps)$/, ""));
+  const bits = parseSize(`${amount}B`);
+  return bits && Math.ceil(bits / 8);
+}
+
+function parseMibRate(text: string): number | undefined {
+  const amount = text.replace(/\/s\s*$/, "");
+  if (!/[a-z]/i.test(amount)) return wholeNumber(amount);
+  const bytes = parseRate(text);
+  return bytes && (bytes < MIB ? undefined : Math.ceil(bytes / MIB));
+}
+
 /** Writes bytes exactly, in the largest unit that divides them, for a form or a command. */
 export function sizeText(bytes: number): string {
   const power = [4, 3, 2, 1].find((power) => bytes > 0 && bytes % 1024 ** power === 0);
@@ -54,7 +72,9 @@ export function sizeText(bytes: number): string {
 }
 
 /** Returns the whole seconds of a duration such as `90s`, `1h30m` or `2w`, or `undefined`. Its units must decrease. */
-export function parseDuration(text: string): number | undefined {
+export const parseDuration = (text: string) => parseTime(text, 1000n);
+
+function parseTime(text: string, unitMs: bigint): number | undefined {
   let rest = text.trim().replace(/^\+/, "");
   let [sum, previous] = [0n, 1n << 64n];
   do {
@@ -64,8 +84,20 @@ export function parseDuration(text: string): number | undefined {
     if (!amount || !length || unit === "M" || length >= previous) return undefined;
     [sum, previous, rest] = [sum + times(amount, length), length, rest.slice(part.length)];
   } while (rest);
-  return sum % 1000n === 0n ? exact(sum / 1000n) : undefined;
+  return sum % unitMs === 0n ? exact(sum / unitMs) : undefined;
 }
+
+const UNITS: Record<string, (text: string) => number | undefined> = {
+  ms: (text) => parseTime(text, 1n),
+  s: parseDuration,
+  h: (text) => parseTime(text, 3_600_000n),
+  MiB: parseMemory,
+  "MiB/s": parseMibRate,
+  "%": (text) => wholeNumber(text.replace(/%\s*$/, "")),
+};
+
+/** Returns a whole number of `unit`, or `undefined`. The text is a plain number, or has any unit of the same kind. */
+export const parseIn = (unit: string, text: string) => wholeNumber(text) ?? UNITS[unit]?.(text);
 
 /** Returns the seconds of a timeout from one second to one day, or `undefined`. A plain number is seconds. */
 export function parseTimeout(text: string): number | undefined {

@@ -1,7 +1,7 @@
 // Labeled form fields. The browser validates them before a form is submitted.
 import type { ComponentChildren } from "preact";
 import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { parseDuration, parseMemory, parsePairs, parseSize, parseTimeout } from "../lib/parse";
+import { parseDuration, parseIn, parseMemory, parsePairs, parseRate, parseSize, parseTimeout } from "../lib/parse";
 
 export interface Binding<Value> {
   value: Value;
@@ -126,7 +126,15 @@ export const SizeField = parsedField(parseSize, "Enter a size, such as 512M or 2
 export const MemoryField = parsedField(parseMemory, "Enter a size of at least 1 MiB, such as 512M or 4G.");
 export const TimeoutField = parsedField(parseTimeout, "Enter a duration of up to a day, such as 90s, 10m or 2h.");
 export const DurationField = parsedField(parseDuration, "Enter a duration, such as 90s, 10m, 2h or 30d.");
+export const BandwidthField = parsedField(parseRate, "Enter a rate, such as 50MB/s or 1Gbit/s.");
 export const PairsField = parsedField(parsePairs, "Enter KEY=VALUE pairs, separated by commas.");
+
+/** A number of `unit`, or a value with another unit. Convert it with `parseIn`. */
+export function UnitField({ label, unit, min = 0, ...rest }: TextProps & { unit: string; min?: number }) {
+  const isValid = rest.value === "" || (parseIn(unit, rest.value) ?? -1) >= min;
+  const problem = `Enter a whole number of at least ${min} ${unit}, or its equivalent in another unit.`;
+  return <TextField label={`${label} (${unit})`} problem={!isValid && problem} {...rest} />;
+}
 
 /** A whole number, held as text so that it can be empty. */
 export function NumberField(

@@ -5,11 +5,11 @@ import { ONCE, useLoad, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { count, duration } from "../../lib/format";
-import { durationText, parseDuration, parseList, parseSize, sizeText } from "../../lib/parse";
+import { durationText, parseDuration, parseList, parseRate, sizeText } from "../../lib/parse";
 import { Badge, ObjectLink, Tags, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { CheckField, DurationField, FieldRow, SizeField, TextField, useForm } from "../../ui/form";
+import { BandwidthField, CheckField, DurationField, FieldRow, TextField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
@@ -182,7 +182,7 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     all_vms: values.all,
     excluded_disks: parseList(values.excluded),
     time_zone: values.zone.trim(),
-    bandwidth_max_bytes_s: parseSize(values.bandwidth) ?? 0,
+    bandwidth_max_bytes_s: parseRate(values.bandwidth) ?? 0,
     compress: values.compress,
   };
   const selectsOthers = body.all_vms || body.tags.length > 0;
@@ -231,7 +231,7 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
       <FieldRow>
         <TextField label="Time zone" placeholder="UTC" hint="Such as Europe/Berlin." {...field("zone")} />
         <TextField label="Excluded disks" hint="By VM and slot, such as db:1." {...field("excluded")} />
-        <SizeField label="Bandwidth per second" placeholder="Unlimited" {...field("bandwidth")} />
+        <BandwidthField label="Bandwidth per second" placeholder="Unlimited" {...field("bandwidth")} />
       </FieldRow>
       <CheckField label="Compress" hint="Encrypted backups cannot be compressed." {...field("compress")} />
       <RetentionFields {...field("retention")} />

@@ -2,11 +2,11 @@
 import { Ban, Gauge } from "lucide-preact";
 import { call } from "../../api/client";
 import { clusterctl } from "../../lib/command";
-import { parseSize, sizeText } from "../../lib/parse";
+import { parseRate, sizeText } from "../../lib/parse";
 import { Button } from "../../ui/button";
 import { confirm } from "../../ui/confirm";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { CheckField, SelectField, SizeField, useForm } from "../../ui/form";
+import { BandwidthField, CheckField, SelectField, useForm } from "../../ui/form";
 import { Notice } from "../../ui/states";
 import { toast } from "../../ui/toast";
 import { isOpen, type Migration } from "./table";
@@ -51,7 +51,7 @@ export function MigrationActions({ migration }: { migration: Migration }) {
 
 function LimitDialog({ id }: { id: string }) {
   const { values, field } = useForm({ limit: "" });
-  const limit = parseSize(values.limit) ?? 0;
+  const limit = parseRate(values.limit) ?? 0;
   const submit = async () => {
     await call("MigrationLimit", { path: { migration: id }, body: { bandwidth_max_bytes_s: limit } });
     toast(`Changed the bandwidth limit of ${id}`);
@@ -64,7 +64,7 @@ function LimitDialog({ id }: { id: string }) {
       command={clusterctl("migration limit", [id], { bandwidth: sizeText(limit) })}
       onSubmit={submit}
     >
-      <SizeField
+      <BandwidthField
         label="Bytes per second"
         placeholder="50M"
         hint="If empty, only the node's limit applies."

@@ -5,9 +5,10 @@ import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { number } from "../../lib/format";
+import { parseIn } from "../../lib/parse";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { type Binding, NumberField, SelectField, TextField, useForm } from "../../ui/form";
+import { type Binding, NumberField, SelectField, TextField, UnitField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Loaded } from "../../ui/states";
 import { toast } from "../../ui/toast";
@@ -65,8 +66,9 @@ export function Values() {
 }
 
 /** Converts a field's text to the type of the setting's current value. */
-function typed(text: string, like: Value): Value {
+function typed(text: string, like: Value, { unit }: Setting): Value | undefined {
   if (typeof like === "boolean") return text === "true";
+  if (unit) return parseIn(unit, text);
   return typeof like === "number" ? Number(text) : text;
 }
 
@@ -77,7 +79,7 @@ function EditDialog({ group, settings }: { group: string; settings: Settings }) 
   const changed = names.filter((name) => values[name] !== initial[name]);
   const submit = async () => {
     await call("SettingsSet", {
-      body: Object.fromEntries(changed.map((name) => [name, typed(values[name], settings[name])])),
+      body: Object.fromEntries(changed.map((name) => [name, typed(values[name], settings[name], SETTINGS[name])])),
     });
     toast("Saved the settings");
   };
@@ -106,7 +108,7 @@ function EditDialog({ group, settings }: { group: string; settings: Settings }) 
 function SettingField({ setting, like, ...binding }: { setting: Setting; like: Value } & Binding<string>) {
   const { title, hint, unit, zero, options } = setting;
   const special = zero ? ` ${typeof like === "number" ? "0" : "Empty"}: ${zero.toLowerCase()}.` : "";
-  const props = { label: unit ? `${title} (${unit})` : title, hint: hint + special, ...binding };
+  const props = { label: title, hint: hint + special, ...binding };
   if (typeof like === "boolean")
     return (
       <SelectField
@@ -117,6 +119,7 @@ function SettingField({ setting, like, ...binding }: { setting: Setting; like: V
         ]}
       />
     );
+  if (unit) return <UnitField {...props} unit={unit} required />;
   if (options) return <SelectField {...props} options={options} />;
   return typeof like === "number" ? <NumberField {...props} required /> : <TextField {...props} />;
 }

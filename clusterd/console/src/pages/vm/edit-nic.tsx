@@ -6,7 +6,7 @@ import { FormDialog } from "../../ui/dialog";
 import { CheckField, FieldRow, NumberField, SelectField, TextField, useForm } from "../../ui/form";
 import { PortSecurityDialog } from "../port-security";
 import { useNetworks } from "./fields";
-import { parseRate, RateField, rateText } from "./limits";
+import { RateField, rateOf, rateText, withUnit } from "./limits";
 import { changeSpec, NIC_NAMES, optionsOf, pcOf, type Vm, wantedSpec } from "./model";
 
 export function NicSecurityDialog({ vm, mac }: { vm: Vm; mac: string }) {
@@ -41,14 +41,14 @@ export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
   const { values, field, update } = useForm(before);
   const changed = (Object.keys(before) as (keyof typeof before)[]).filter((key) => values[key] !== before[key]);
   const options = changed.map((key) => {
-    const value = values[key].trim();
-    return `${key}=${value ? value + (key === "rate" ? "Mbit/s" : "") : "off"}`;
+    const value = key === "rate" ? withUnit(values.rate, "Mbit/s") : values[key].trim();
+    return `${key}=${value || "off"}`;
   });
   const edited: Schema<"NicSpecInput"> = {
     bridge: values.network.trim(),
     vlan: Number(values.vlan) || null,
     trunks: values.trunks,
-    rate_bytes_s: parseRate(values.rate, "Mbit/s"),
+    rate_bytes_s: rateOf(values.rate, "Mbit/s"),
     link_down: values.link === "down",
     mac: values.mac.trim(),
     mtu: Number(values.mtu) || null,

@@ -2,7 +2,7 @@
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { MIB, mebibytes } from "../../lib/format";
-import { durationText, parseDuration, parseList, parseTimeout, sizeText } from "../../lib/parse";
+import { durationText, parseDuration, parseIn, parseList, parseTimeout, sizeText } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import {
   Advanced,
@@ -14,6 +14,7 @@ import {
   SelectField,
   TextField,
   TimeoutField,
+  UnitField,
   useForm,
 } from "../../ui/form";
 import { CONVERGENCE_LABEL, CONVERGENCE_NAMES } from "./migrate";
@@ -87,7 +88,7 @@ function specOf(spec: Spec, values: Values, changed: (key: keyof Values) => bool
     protected: values.protected,
     on_crash: values["on-crash"],
     on_reboot: values["on-reboot"],
-    downtime_max_ms: Number(values["downtime-max-ms"]) || null,
+    downtime_max_ms: parseIn("ms", values["downtime-max-ms"]) ?? null,
     hot_guest: values.convergence,
     // Older format levels refuse any scheduling policy.
     ...(Object.keys(scheduling).length > 0 && { scheduling: { ...spec.scheduling, ...scheduling } }),
@@ -217,8 +218,9 @@ export function EditDialog({ vm }: { vm: Vm }) {
       <Advanced title="Migration">
         <FieldRow>
           <SelectField label="When its node is drained" options={DRAIN_STRATEGIES} {...field("drain-strategy")} />
-          <NumberField
-            label="Downtime target (ms)"
+          <UnitField
+            label="Downtime target"
+            unit="ms"
             placeholder="Cluster default"
             min={1}
             required={spec.downtime_max_ms !== null}

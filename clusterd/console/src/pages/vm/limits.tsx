@@ -2,6 +2,7 @@
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { number as formatNumber, NONE } from "../../lib/format";
+import { parseRate } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import { type Binding, FieldRow, NumberField, TextField, useForm } from "../../ui/form";
 import { changeSpec, type Vm, wantedSpec } from "./model";
@@ -12,16 +13,19 @@ type Unit = keyof typeof UNIT_BYTES;
 /** A rate as a number of `unit`, or empty if there is no limit. */
 export const rateText = (bytes: number | null | undefined, unit: Unit) =>
   bytes ? String(bytes / UNIT_BYTES[unit]) : "";
+/** Appends the field's unit to a plain number. */
+export const withUnit = (text: string, unit: Unit) => text.trim().replace(/^\./, "0.").replace(/\d$/, `$&${unit}`);
 /** Returns bytes per second, 0 for an empty field, or NaN. */
-export const parseRate = (text: string, unit: Unit) => Math.round(Number(text) * UNIT_BYTES[unit]);
+export const rateOf = (text: string, unit: Unit) => parseRate(withUnit(text, unit) || "0") ?? NaN;
 
 export function RateField({ label, unit, min, ...rest }: Binding<string> & { label: string; unit: Unit; min: number }) {
-  const isValid = rest.value.trim() === "" || (Number.isFinite(Number(rest.value)) && Number(rest.value) >= min);
+  const bytes = rateOf(rest.value, unit);
+  const isValid = bytes === 0 || bytes >= min * UNIT_BYTES[unit];
   return (
     <TextField
       label={`${label} (${unit})`}
       placeholder="Unlimited"
-      problem={!isValid && `Enter a number of at least ${min}.`}
+      problem={!isValid && `Enter a rate of at least ${min} ${unit}, such as 50MB/s or 1Gbit/s.`}
       {...rest}
     />
   );
@@ -65,10 +69,10 @@ export function DiskLimitsDialog({ vm, disk: { volume, path }, number }: Props) 
     isRate(limit) ? rateText(disk?.limits?.[limit], "MB/s") : String(disk?.limits?.[limit] ?? "");
   const before = Object.fromEntries(LIMITS.map(([limit]) => [limit, textOf(limit)])) as Record<Limit, string>;
   const { values, field } = useForm(before);
-  const amount = (limit: Limit) => (isRate(limit) ? parseRate(values[limit], "MB/s") : Number(values[limit]));
+  const amount = (limit: Limit) => (isRate(limit) ? rateOf(values[limit], "MB/s") : Number(values[limit]));
   const limits = Object.fromEntries(LIMITS.map(([limit]) => [limit, amount(limit)]));
   const options = LIMITS.filter(([limit]) => values[limit] !== before[limit]).map(([limit, name]) =>
-    amount(limit) ? `${name}=${values[limit].trim()}${isRate(limit) ? "MB/s" : ""}` : `${name}=off`,
+    amount(limit) ? `${name}=${isRate(limit) ? withUnit(values[limit], "MB/s") : values[limit]}` : `${name}=off`,
   );
   return (
     <FormDialog

@@ -4,10 +4,10 @@ import { ONCE, type Query, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { capitalize, count, duration } from "../../lib/format";
-import { parseSize, sizeText } from "../../lib/parse";
+import { parseIn, parseRate, sizeText } from "../../lib/parse";
 import { Tags } from "../../ui/badge";
 import { FormDialog } from "../../ui/dialog";
-import { Advanced, CheckField, FieldRow, NumberField, SelectField, SizeField, useForm } from "../../ui/form";
+import { Advanced, BandwidthField, CheckField, FieldRow, SelectField, UnitField, useForm } from "../../ui/form";
 import { ErrorNotice, Notice } from "../../ui/states";
 import { Checks } from "./checks";
 import { NodeField } from "./fields";
@@ -40,12 +40,12 @@ export function MigrateDialog({ vm }: { vm: Vm }) {
     hotGuest: "usual",
   });
   const path = { vm: vm.name };
-  const bandwidth = parseSize(values.bandwidth) ?? 0;
+  const bandwidth = parseRate(values.bandwidth) ?? 0;
   const body = {
     to: values.to,
     with_storage: values.withStorage,
     bandwidth_max_bytes_s: bandwidth,
-    downtime_max_ms: Number(values.downtime),
+    downtime_max_ms: parseIn("ms", values.downtime) ?? 0,
     hot_guest: values.hotGuest,
   };
   const check = useQuery("VmMigrate", { path, body: { ...body, dry_run: true } }, ONCE);
@@ -69,8 +69,8 @@ export function MigrateDialog({ vm }: { vm: Vm }) {
       <CheckField label="Also move disks that the destination cannot access" {...field("withStorage")} />
       <Advanced>
         <FieldRow>
-          <SizeField label="Bandwidth per second" placeholder="No limit" {...field("bandwidth")} />
-          <NumberField label="Downtime target (ms)" placeholder="Default" min={1} {...field("downtime")} />
+          <BandwidthField label="Bandwidth per second" placeholder="No limit" {...field("bandwidth")} />
+          <UnitField label="Downtime target" unit="ms" placeholder="Default" min={1} {...field("downtime")} />
         </FieldRow>
         <SelectField label={CONVERGENCE_LABEL} options={optionsOf(CONVERGENCE_NAMES)} {...field("hotGuest")} />
       </Advanced>
