@@ -9,7 +9,7 @@
 //! | `value_error` | Errors in option values |
 //! | [`span`] | Durations |
 //! | [`private_file`] | Files that contain secrets |
-//! | `yaml` | YAML parsing with limits |
+//! | `yaml` | YAML and JSON parsing with limits |
 //! | [`client`] | Connections, credentials, errors and exit codes |
 //! | `text_file` | Text files that users supply |
 //! | `user_data` | Reads files of cloud-init user data |

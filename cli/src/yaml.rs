@@ -1,14 +1,18 @@
-//! Reads YAML, and therefore JSON, within limits on nesting and alias expansion, and refuses duplicate keys.
+//! Reads YAML and JSON within limits on nesting and alias expansion, and refuses duplicate keys.
 
 mod locate;
+mod resolve;
+mod typed;
 
 use std::fmt;
 
-use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_norway::Deserializer;
 
 pub(crate) use locate::{KeyPath, Step};
+use resolve::Resolve;
+pub(crate) use typed::{Fault, convert};
 
 /// A VM file nests 7 levels deep.
 const DEPTH_MAX: usize = 32;
@@ -22,11 +26,38 @@ pub(crate) type YamlError = serde_norway::Error;
 
 /// Reads all documents. An empty one is `null`.
 pub(crate) fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    proto::yaml_nesting::check(text).map_err(<YamlError as de::Error>::custom)?;
     let used = &mut Usage::default();
-    Deserializer::from_str(text)
+    if let Some((json, count)) = as_json(text) {
+        let mut from = serde_json::Deserializer::from_str(&json);
+        let values: Result<Vec<Value>, serde_json::Error> = (0..count)
+            .map(|_| Node { used, depth: 0 }.deserialize(&mut from))
+            .collect();
+        return values.map_err(de::Error::custom);
+    }
+    proto::yaml_nesting::check(text).map_err(<YamlError as de::Error>::custom)?;
+    let mut values: Vec<Value> = Deserializer::from_str(text)
         .map(|document| Node { used, depth: 0 }.deserialize(document))
-        .collect()
+        .collect::<Result<_, YamlError>>()?;
+    for (value, document) in values.iter_mut().zip(Deserializer::from_str(text)) {
+        if !value.is_null() {
+            Resolve(value).deserialize(document)?;
+        }
+    }
+    Ok(values)
+}
+
+/// If the text is a series of JSON values, returns it with each `---` line emptied, and the number of values.
+///
+/// JSON needs its own parser: that of YAML refuses surrogate pairs and some characters, and changes others.
+fn as_json(text: &str) -> Option<(String, usize)> {
+    let lines = text.split_inclusive('\n');
+    let json: String = lines
+        .map(|line| if line.trim_end() == "---" { "\n" } else { line })
+        .collect();
+    let count = serde_json::Deserializer::from_str(&json)
+        .into_iter::<IgnoredAny>()
+        .try_fold(0_usize, |count, value| value.ok().map(|_| count + 1))?;
+    Some((json, count))
 }
 
 /// The totals that count against a file's limits.
@@ -114,6 +145,10 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
+        // Such a number would become `null`, and so select the default.
+        if !value.is_finite() {
+            return Err(E::custom("expected a finite number"));
+        }
         self.scalar(value)
     }
 

@@ -18,7 +18,7 @@ use proto::admin::{
     ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
     SettingsSetRequest, TrashListRequest,
 };
-use user_text::quantity::QuantityError;
+use serde_json::Value;
 
 use crate::Context;
 use crate::client::{CliError, Connection, exit};
@@ -157,13 +157,11 @@ enum AssignmentError {
         "this node's release has no setting `{0}`; upgrade all nodes, then run: clusterctl cluster upgrade finalize"
     )]
     OlderNode(String),
-    #[error("invalid value for {name}: {error}")]
-    Quantity { name: String, error: QuantityError },
-    #[error("invalid value `{value}` for {name}: expected {expected}")]
-    Type {
+    #[error("invalid value `{value}` for {name}: {problem}")]
+    Value {
         name: String,
         value: String,
-        expected: &'static str,
+        problem: String,
     },
 }
 
@@ -183,29 +181,15 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), Assignmen
                 known: known.keys().cloned().collect(),
             });
         }
-        let json = match user_text::quantity::for_key(name, value) {
-            Some(Ok(number)) => number.into(),
-            Some(Err(error)) if value.ends_with(char::is_alphabetic) => {
-                return Err(AssignmentError::Quantity {
-                    name: name.into(),
-                    error,
-                });
-            }
-            _ => serde_json::from_str(value).unwrap_or_else(|_| value.into()),
-        };
-        patch.insert(name.to_owned(), json);
-        settings = serde_json::from_value(patch.clone().into()).map_err(|error| {
-            let why = error.to_string();
-            let expected = match why.split("expected ").nth(1) {
-                Some(kind) if kind.starts_with("a boolean") => "true or false",
-                Some(kind) if kind.starts_with("a string") => "a string",
-                _ => "a whole number",
-            };
-            AssignmentError::Type {
-                name: name.into(),
-                value: value.into(),
-                expected,
-            }
+        let json = serde_json::from_str::<Value>(value)
+            .ok()
+            .filter(|it| !it.is_number());
+        patch.insert(name.to_owned(), json.unwrap_or_else(|| value.into()));
+        let converted = crate::yaml::convert(&Value::Object(patch.clone()));
+        settings = converted.map_err(|(_, problem)| AssignmentError::Value {
+            name: name.into(),
+            value: value.into(),
+            problem,
         })?;
     }
     Ok((settings, patch.keys().cloned().collect()))
@@ -440,7 +424,7 @@ mod tests {
         for (word, right) in [
             ("a=1", "downtime_max_ms"),
             ("a", "setting=value"),
-            ("balance_auto=yes", "true or false"),
+            ("balance_auto=maybe", "true or false"),
             ("migrations_out_max=", "a whole number"),
             ("migrations_out_max=-1", "a whole number"),
         ] {

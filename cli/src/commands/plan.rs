@@ -15,10 +15,12 @@ use proto::plans::{self, UnknownTarget};
 use super::vm::parse_mib;
 use super::{capacity, ha, node};
 use crate::client::CliError;
-use crate::{Context, output, text_file};
+use crate::{Context, output, text_file, yaml};
 
 /// About 1 KiB for each VM of the largest cluster.
 const FILE_BYTES_MAX: u64 = 100 << 20;
+/// A larger file must be JSON as exported, because reading other spellings takes many times its size in memory.
+const EDITED_BYTES_MAX: usize = 1 << 20;
 
 /// `plan`.
 #[derive(Debug, clap::Args)]
@@ -130,8 +132,19 @@ fn load(path: &Path) -> Result<(ClusterState, Observed), CliError> {
             path.display()
         ))
     };
-    let description: Description = serde_json::from_str(&text_file::read(path, FILE_BYTES_MAX)?)
-        .map_err(|error| invalid(&error))?;
+    let text = text_file::read(path, FILE_BYTES_MAX)?;
+    let description: Description = match serde_json::from_str(&text) {
+        Ok(exported) => exported,
+        Err(error) if text.len() > EDITED_BYTES_MAX => return Err(invalid(&error)),
+        Err(_) => {
+            let documents = yaml::documents(&text).map_err(|error| invalid(&error))?;
+            let [document] = documents.as_slice() else {
+                return Err(invalid(&"expected one JSON or YAML document"));
+            };
+            yaml::convert(document)
+                .map_err(|(key, problem)| invalid(&format!("{key}: {problem}")))?
+        }
+    };
     description.to_cluster().map_err(|error| invalid(&error))
 }
 
@@ -189,4 +202,21 @@ fn overview(c: &Context, state: &ClusterState, observed: &Observed) -> Result<Ex
         &serde_json::json!({ "ha": ha, "violations": violations, "balance": balance }),
         lines.join("\n"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edited_file_may_have_units() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "nodes: [{name: n1, cpus: 8.0, memory_mib: 64GiB, labels: {rack: 7}}]\nvms:\n";
+        std::fs::write(&file, text).unwrap();
+        let (state, _) = load(file.path()).unwrap();
+        assert_eq!(
+            state.nodes.values().next().unwrap().facts.memory_mib,
+            65_536
+        );
+    }
 }

@@ -36,11 +36,11 @@ prints one. [Change a VM](../how-to/guests.md#change-a-vm) explains when changes
 
 const RULES: &str = "\
 - The file has two keys: `name`, the VM's name, and [`spec`](#spec). Unknown and duplicate keys are errors.
-- Separate several VMs with `---`. All are validated before the first one changes. `-o json` then prints a list of
+- Separate several VMs with `---`, or list them. All are validated before the first one changes. `-o json` then prints a list of
   objects with `name`, `created` and `changes`.
 - `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
-- An omitted field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
-- Fields that end in `_mib`, `_bytes`, `_s` or `_ms` also accept [values with a unit](limits.md#spellings), such as `4GiB` or `5m`.
+- An omitted or `null` field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
+- Sizes, rates and durations also accept [values with a unit](limits.md#spellings), such as `4GiB` or `5m`.
 - NICs without a `mac` match the VM's existing ones by `nic_slots`, then by network if NICs are only added or only
   removed, then in order.
 - Disks without a `path` match by `serial`, then by `slot`, then in order. If a disk's slot, serial number or size

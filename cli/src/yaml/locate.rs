@@ -1,12 +1,13 @@
-//! Finds the line of a key in a YAML file.
+//! Finds the line of a key in a YAML or JSON file.
 //!
 //! The parser reveals positions only in errors, so the search reads the document again and fails on purpose at the key.
 
 use std::fmt;
 
+use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use super::NewKey;
+use super::{NewKey, as_json};
 
 /// One level of a [`KeyPath`].
 #[derive(Clone, Debug)]
@@ -27,6 +28,14 @@ impl KeyPath {
 
     /// The line of this key in the document with that index.
     pub(crate) fn line(&self, text: &str, document: usize) -> Option<usize> {
+        if let Some((json, _)) = as_json(text) {
+            let mut from = serde_json::Deserializer::from_str(&json);
+            for _ in 0..document {
+                IgnoredAny::deserialize(&mut from).ok()?;
+            }
+            let found = Search(&self.0).deserialize(&mut from).err()?;
+            return Some(found.line());
+        }
         let document = serde_norway::Deserializer::from_str(text).nth(document)?;
         let found = Search(&self.0).deserialize(document).err()?;
         Some(found.location()?.line())

@@ -1,14 +1,14 @@
-//! Reads the file of `vm apply`: one VM for each YAML document.
+//! Reads the file of `vm apply`: one VM for each document, or for each element of a list.
 
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmSpec, VmView};
 use proto::cloud_init::ssh_keys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use user_text::{mac, quantity};
+use user_text::mac;
 
 use crate::commands::vm::changes;
-use crate::yaml::{self, KeyPath, Step};
+use crate::yaml::{self, Fault, KeyPath, Step};
 
 /// The name and the specification of a VM.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -32,9 +32,6 @@ pub(crate) enum FileError {
     },
 }
 
-/// A problem with the value at a key.
-type Fault = (KeyPath, String);
-
 impl Document {
     /// Describes an existing VM, including its pending changes.
     pub fn of(vm: &VmView) -> Document {
@@ -49,15 +46,24 @@ impl Document {
         let mut documents = Vec::new();
         let values = yaml::documents(text)?.into_iter().enumerate();
         for (index, value) in values.filter(|(_, value)| !value.is_null()) {
-            let checked = Document::from_value(value).and_then(|document| {
-                let conflict = documents.iter().find_map(|it| document.conflict(it));
-                conflict.map_or(Ok(document), Err)
-            });
-            documents.push(checked.map_err(|(key, problem)| FileError::Value {
-                line: key.line(text, index),
-                key,
-                problem,
-            })?);
+            let list = value.as_array().map(Vec::as_slice);
+            for (position, vm) in list
+                .unwrap_or(std::slice::from_ref(&value))
+                .iter()
+                .enumerate()
+            {
+                let checked = Document::from_value(vm).and_then(|document| {
+                    let conflict = documents.iter().find_map(|it| document.conflict(it));
+                    conflict.map_or(Ok(document), Err)
+                });
+                documents.push(checked.map_err(|(mut key, problem)| {
+                    if list.is_some() {
+                        key.0.insert(0, Step::Index(position));
+                    }
+                    let line = key.line(text, index);
+                    FileError::Value { key, line, problem }
+                })?);
+            }
         }
         if documents.is_empty() {
             return Err(FileError::Empty);
@@ -65,10 +71,8 @@ impl Document {
         Ok(documents)
     }
 
-    fn from_value(mut value: Value) -> Result<Document, Fault> {
-        convert_units(&mut value, &mut KeyPath::default())?;
-        let mut document: Document = serde_path_to_error::deserialize(value)
-            .map_err(|error| (error.path().into(), reword(&error.inner().to_string())))?;
+    fn from_value(value: &Value) -> Result<Document, Fault> {
+        let mut document: Document = yaml::convert(value)?;
         for nic in &mut document.spec.nics {
             nic.mac = mac::with_colons(&nic.mac);
         }
@@ -114,53 +118,6 @@ fn element(list: &str, index: usize) -> KeyPath {
     path
 }
 
-/// Replaces sizes and durations such as `4GiB` with numbers in the unit that their key names.
-fn convert_units(value: &mut Value, path: &mut KeyPath) -> Result<(), Fault> {
-    let children: Vec<(Step, &mut Value)> = match value {
-        Value::Array(list) => (0..).map(Step::Index).zip(list).collect(),
-        Value::Object(map) => {
-            let entries = map.iter_mut();
-            entries
-                .map(|(key, it)| (Step::Key(key.clone()), it))
-                .collect()
-        }
-        Value::String(text) => {
-            if let Some(Step::Key(key)) = path.0.last()
-                && let Some(number) = quantity::for_key(key, text)
-            {
-                let number = number.map_err(|error| (path.clone(), error.to_string()))?;
-                *value = number.into();
-            }
-            return Ok(());
-        }
-        _ => return Ok(()),
-    };
-    for (step, child) in children {
-        path.0.push(step);
-        convert_units(child, path)?;
-        path.0.pop();
-    }
-    Ok(())
-}
-
-/// Replaces the Rust types in serde's messages with what to write.
-fn reword(message: &str) -> String {
-    let Some((found, expected)) = message.rsplit_once(", expected ") else {
-        return message.to_owned();
-    };
-    let expected = match expected {
-        "a boolean" => "true or false",
-        "u32" => "a whole number from 0 to 4294967295",
-        "u64" => "a whole number that is not negative",
-        "a sequence" => "a list, or [] for an empty one",
-        "a string" => "a string, in quotes if it looks like a number",
-        "map with a single key" => "exactly one of `disk`, `linux` and `self-check`",
-        _ if expected.starts_with("struct ") => "a mapping",
-        _ => expected,
-    };
-    format!("{found}, expected {expected}")
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -197,16 +154,77 @@ spec:
     }
 
     #[test]
+    fn files_are_read_as_libraries_write_them() {
+        let read = |spec: &str| {
+            let text = format!(r#"{{"name": "a", "spec": {{{spec}}}}}"#);
+            Document::parse_all(&text).expect(spec).remove(0).spec
+        };
+        for (written, meant) in [
+            (r#""notes": "\ud83d\ude00""#, r#""notes": "😀""#),
+            ("\"notes\": \"\u{7f}\u{85}\"", r#""notes": "\u007f\u0085""#),
+            (r#""vcpus": 2.0, "tags": null"#, r#""vcpus": 2"#),
+            (r#""vcpus": "2""#, r#""vcpus": 2"#),
+            ("vcpus: 0x10", r#""vcpus": 16"#),
+            ("memory_mib: 1048576.0", r#""memory_mib": 1048576"#),
+            ("failover: No", r#""failover": false"#),
+            (
+                "tags: [no, 7, 12e3, 1.10]",
+                r#""tags": ["no", "7", "12e3", "1.10"]"#,
+            ),
+            ("boot: {disk: ~}", r#""boot": {"disk": {}}"#),
+            (
+                "nics: [&a {vlan: 1, mtu: 2}, {vlan: 3, <<: [*a, {mtu: 4}]}]",
+                r#""nics": [{"vlan": 1, "mtu": 2}, {"vlan": 3, "mtu": 2}]"#,
+            ),
+            (
+                "disks: [{limits: {bytes_s: 100MB/s, iops: off}}]",
+                r#""disks": [{"limits": {"bytes_s": 100000000, "iops": 0}}]"#,
+            ),
+        ] {
+            let meant: VmSpec = serde_json::from_str(&format!("{{{meant}}}")).unwrap();
+            assert_eq!(read(written), meant, "{written}");
+        }
+        let brackets = "[".repeat(300);
+        assert_eq!(read(&format!(r#""notes": "{brackets}""#)).notes(), brackets);
+        for spec in ["vcpus: 1.5", "priority: .inf", "cpus: null", "<<: 1"] {
+            assert!(
+                refusal(&format!("name: a\nspec: {{{spec}}}")).contains("line 2"),
+                "{spec}"
+            );
+        }
+    }
+
+    #[test]
+    fn json_may_list_several_vms() {
+        let a = r#"{"name": "a", "spec": {"notes": "\ud83d\ude00"}}"#;
+        let b = r#"{"name": "b", "spec": {"vcpus": 1}}"#;
+        for text in [
+            format!("[\n{a},\n{b}]"),
+            format!("{a}\n\n{b}"),
+            format!("{a}\r\n---\r\n{b}"),
+        ] {
+            assert_eq!(Document::parse_all(&text).unwrap().len(), 2);
+            let error = refusal(&text.replace('1', "-1"));
+            assert!(error.contains("spec.vcpus at line 3"), "{error}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_key_and_the_line() {
         let keys = "cloud_init: {options: {ssh_keys: [ssh-rsa AAAA]}}";
         for (right, wrong, place, advice) in [
             ("vcpus", "cpus", "spec.cpus at line 3", "unknown field"),
-            ("2Gi", "lots", "spec.memory_mib at line 4", "not a size"),
+            ("2Gi", "lots", "spec.memory_mib at line 4", "a size"),
             ("uefi", "efi", "spec.boot.disk.firmware at line 5", "uefi"),
             ("firmware: uefi", keys, "ssh_keys[0] at line 5", "truncated"),
-            ("kept.raw", "7", "spec.disks[1].path at line 8", "quotes"),
-            ("false", "no", "spec.failover at line 10", "true or false"),
-            ("[shop]", "", "spec.tags at line 11", "[]"),
+            ("kept.raw", "true", "spec.disks[1].path at line 8", "quotes"),
+            (
+                "false",
+                "maybe",
+                "spec.failover at line 10",
+                "true or false",
+            ),
+            ("[shop]", "shop", "spec.tags at line 11", "[]"),
             ("name: web\n", "", "the document at line 1", "`name`"),
         ] {
             let error = refusal(&WEB.replace(right, wrong));
