@@ -82,6 +82,7 @@ pub(super) struct Options {
     memory_mib: Option<Mib>,
     /// Number of logical CPUs offered to VMs. Default: all of the host's CPUs.
     #[arg(long, value_name = "N")]
+    #[serde(default, deserialize_with = "super::values::count")]
     cpus: Option<u32>,
     /// Comma-separated addresses to listen on for incoming migrations. A migration's connections
     /// are distributed across them. Default: the address of --listen.

@@ -25,6 +25,15 @@ fn load(folder: &Path, file: &str, flags: &[&str]) -> Result<Config, ConfigError
 }
 
 #[test]
+fn a_generated_file_may_have_floats_quoted_numbers_and_lists() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = "memory-mib = 512.0\ncpus = '1'\nmigration-listen = ['127.0.0.9']\n";
+    let config = load(directory.path(), file, &["--name", "a"]).unwrap();
+    assert_eq!((config.memory_mib, config.cpus), (512, 1));
+    assert_eq!(config.migration_listen, [IpAddr::from([127, 0, 0, 9])]);
+}
+
+#[test]
 fn flags_override_file_and_defaults() {
     let folder = tempfile::tempdir().unwrap();
     let file =

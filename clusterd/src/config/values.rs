@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use cluster_model::Transport;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use user_text::quantity::{self, QuantityError};
 
 #[derive(Debug, thiserror::Error)]
@@ -40,11 +40,26 @@ impl FromStr for Mib {
 impl TryFrom<toml::Value> for Mib {
     type Error = QuantityError;
     fn try_from(value: toml::Value) -> Result<Mib, QuantityError> {
-        match value {
-            toml::Value::String(text) => text.parse(),
-            other => other.to_string().parse(),
-        }
+        flag_text(value).parse()
     }
+}
+
+/// Writes a value as its flag takes it: a list with commas, and `8.0` as `8`.
+fn flag_text(value: toml::Value) -> String {
+    match value {
+        toml::Value::String(text) => text,
+        toml::Value::Float(number) => number.to_string(),
+        toml::Value::Array(list) => Vec::from_iter(list.into_iter().map(flag_text)).join(","),
+        other => other.to_string(),
+    }
+}
+
+/// Reads a count, which a template may have quoted or computed.
+pub(super) fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+    let text = flag_text(toml::Value::deserialize(from)?);
+    text.parse()
+        .map(Some)
+        .map_err(|_| de::Error::custom("expected a whole number"))
 }
 
 /// The most addresses that a monitor listens on.
@@ -52,7 +67,7 @@ pub const ADDRESSES_MAX: usize = 8;
 
 /// Addresses of one host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
+#[serde(try_from = "toml::Value")]
 pub(super) struct Addresses(pub(super) Vec<IpAddr>);
 
 impl FromStr for Addresses {
@@ -71,10 +86,10 @@ impl FromStr for Addresses {
     }
 }
 
-impl TryFrom<String> for Addresses {
+impl TryFrom<toml::Value> for Addresses {
     type Error = ValueError;
-    fn try_from(text: String) -> Result<Addresses, ValueError> {
-        text.parse()
+    fn try_from(value: toml::Value) -> Result<Addresses, ValueError> {
+        flag_text(value).parse()
     }
 }
 
