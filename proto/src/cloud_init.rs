@@ -58,9 +58,22 @@ pub fn replace_in_copy(
 
 /// Replaces the options with the text that they describe. The NICs must have their MAC addresses.
 pub fn generate(cloud_init: &mut CloudInit, nics: &[NicSpec]) -> Result<(), OptionsError> {
-    let Some(options) = cloud_init.options.take() else {
+    let Some(mut options) = cloud_init.options.take() else {
         return Ok(());
     };
+    let lists = [
+        &mut options.addresses,
+        &mut options.gateways,
+        &mut options.dns,
+    ];
+    for address in lists.into_iter().flatten() {
+        *address = user_text::pasted::trim(address).to_owned();
+    }
+    // Callers check a new password. A VM keeps a damaged hash that an older release accepted.
+    options.password = options
+        .password
+        .take()
+        .map(|text| password::check(&text).unwrap_or(&text).to_owned());
     let refuse = |problem| Err(OptionsError::Combination(problem));
     let has_no_login = options.ssh_keys.is_empty() && options.password().is_empty();
     match (has_no_login, cloud_init.user_data.is_empty()) {

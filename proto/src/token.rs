@@ -108,7 +108,7 @@ fn parse<T: DeserializeOwned>(
         prefix,
         why: why.to_owned(),
     };
-    let line = line.trim();
+    let line = user_text::pasted::compact(line);
     if line.len() > LINE_BYTES_MAX {
         return Err(bad("it is too long"));
     }
@@ -298,6 +298,8 @@ mod tests {
     fn parse_errors_never_quote_the_secret() {
         let line = token().line();
         assert_eq!(JoinToken::parse(&format!("  {line}\n")), Ok(token()));
+        let wrapped = format!("\u{200b}\"{}\r\n  {}\"", &line[..72], &line[72..]);
+        assert_eq!(JoinToken::parse(&wrapped), Ok(token()));
         let secret = token().secret.expose().to_owned();
         for cut in [0, 3, 4, 20, line.len() - 1] {
             let error = JoinToken::parse(&line[..cut]).unwrap_err().to_string();

@@ -128,7 +128,8 @@ impl RecoveryKey {
 impl FromStr for RecoveryKey {
     type Err = RecoveryKeyError;
     fn from_str(text: &str) -> Result<RecoveryKey, RecoveryKeyError> {
-        let body = text.trim().strip_prefix("BRK1-").ok_or(RecoveryKeyError)?;
+        let text = user_text::pasted::compact(text).to_ascii_uppercase();
+        let body = text.strip_prefix("BRK1-").ok_or(RecoveryKeyError)?;
         let digits: Vec<u8> = body
             .chars()
             .filter(|digit| *digit != '-')
@@ -178,7 +179,7 @@ mod tests {
     fn mistyped_recovery_key_is_detected() {
         let key = RecoveryKey::new().unwrap();
         let text = key.reveal();
-        let read: RecoveryKey = format!(" {text}\n").parse().unwrap();
+        let read: RecoveryKey = format!(" {}\n", text.replace('-', "-\n")).parse().unwrap();
         assert_eq!(read.0, key.0);
         assert!(!format!("{key:?}").contains(&text[5..13]));
         let last = text.pop_digit();

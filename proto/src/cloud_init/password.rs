@@ -16,6 +16,49 @@ const SALT_BYTES: usize = 12;
 const METHODS: [&str; 5] = ["1", "2a", "2y", "5", "6"];
 const UNRECOGNIZED_METHODS: [&str; 4] = ["y", "gy", "2b", "7"];
 
+/// Returns a password unchanged, and a hash without the white space around it.
+///
+/// # Errors
+/// If a hash is incomplete or part of a longer text, either of which would lock the user out.
+pub fn check(password: &str) -> Result<&str, OptionsError> {
+    let text = user_text::pasted::trim(password);
+    // `hash` refuses an unrecognized method with its own advice.
+    if is_complete(text) || method(text).is_some_and(|it| UNRECOGNIZED_METHODS.contains(&it)) {
+        return Ok(text);
+    }
+    let mut parts = text.split([':', '!', '"', '\'', ' ']);
+    if is_hash(text) || text.starts_with("$6$") || parts.any(is_complete) {
+        return Err(OptionsError::Combination(
+            "the password hash is truncated, damaged or has other text around it; copy only the hash, as `openssl passwd -6` prints it",
+        ));
+    }
+    Ok(password)
+}
+
+/// Whether the text is a whole hash of one of the [`METHODS`], as crypt(5) describes them.
+fn is_complete(text: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    let mut fields: Vec<&str> = text.split('$').collect();
+    if let ["", "5" | "6", rounds, _, _] = fields[..]
+        && rounds.strip_prefix("rounds=").is_some_and(is_number)
+    {
+        fields.remove(2);
+    }
+    let (salt, salt_max, digest, length) = match fields[..] {
+        ["", "1", salt, digest] => (salt, 8, digest, 22),
+        ["", "2a" | "2y", cost, digest] if is_number(cost) => (cost, 2, digest, 53),
+        ["", "5", salt, digest] => (salt, 16, digest, 43),
+        ["", "6", salt, digest] => (salt, 16, digest, 86),
+        _ => return false,
+    };
+    (1..=salt_max).contains(&salt.len())
+        && salt.bytes().all(|it| it.is_ascii_graphic() && it != b':')
+        && digest.len() == length
+        && digest
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b"./".contains(&it))
+}
+
 /// Returns a SHA-512 crypt hash with a random salt. A hash is returned unchanged.
 pub(super) fn hash(password: &str) -> Result<String, OptionsError> {
     let refuse = OptionsError::Combination;
@@ -99,6 +142,22 @@ mod tests {
         assert!(is_hash(&hashed) && !hashed.contains("$ecret"), "{hashed}");
         for bad in ["two\nlines", "$y$j9T$salt$digest", &"x".repeat(257)] {
             assert!(!hash(bad).unwrap_err().to_string().contains(bad));
+        }
+    }
+
+    #[test]
+    fn a_pasted_hash_is_trimmed_and_checked_in_full() {
+        assert_eq!(check(&format!(" {KNOWN}\u{a0}\r\n")).unwrap(), KNOWN);
+        for kept in [
+            " two words ",
+            "$5$bill",
+            &KNOWN.replace("$6$", "$6$rounds=9000$"),
+        ] {
+            assert_eq!(check(kept).unwrap(), kept);
+        }
+        assert!((3..KNOWN.len()).all(|end| check(&KNOWN[..end]).is_err()));
+        for form in ["#x", "#:19000", "root:#:19000::", "'#'", "!#"] {
+            assert!(check(&form.replace('#', KNOWN)).is_err(), "{form}");
         }
     }
 }

@@ -5,6 +5,26 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
 const BLOCK_BEGIN: &str = "---- BEGIN SSH2 PUBLIC KEY ----";
 const BLOCK_END: &str = "---- END SSH2 PUBLIC KEY ----";
+/// The options of an `authorized_keys` line, without `no-`. sshd ignores a line that has any other.
+const OPTIONS: [&str; 17] = [
+    "agent-forwarding",
+    "cert-authority",
+    "command",
+    "environment",
+    "expiry-time",
+    "from",
+    "permitlisten",
+    "permitopen",
+    "port-forwarding",
+    "principals",
+    "pty",
+    "restrict",
+    "touch-required",
+    "tunnel",
+    "user-rc",
+    "verify-required",
+    "x11-forwarding",
+];
 
 /// An invalid list of public keys. No message repeats the text, which may be secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +44,9 @@ pub enum KeyError {
     #[error("line {0} is not a public key; expected a line such as `ssh-ed25519 AAAA… comment`")]
     NotAKey(usize),
     /// The key in this line cannot be decoded.
-    #[error("the key in line {0} is truncated or damaged; copy the whole key again, on one line")]
+    #[error(
+        "the key in line {0} is truncated or damaged; copy the whole key again, on a line of its own"
+    )]
     Damaged(usize),
 }
 
@@ -33,7 +55,7 @@ pub fn parse(text: &str) -> Result<Vec<String>, KeyError> {
     let text = text.replace("\r\n", "\n");
     // Concatenated files have a byte order mark in the middle.
     let lines = text.split(['\n', '\r']);
-    let mut lines = (1..).zip(lines.map(|line| line.trim_start_matches('\u{feff}').trim()));
+    let mut lines = (1..).zip(lines.map(user_text::pasted::trim));
     let mut keys = Vec::new();
     while let Some((number, line)) = lines.next() {
         let is_armor = line.starts_with("----");
@@ -58,22 +80,49 @@ pub fn parse(text: &str) -> Result<Vec<String>, KeyError> {
 /// Checks a line of the form `[OPTIONS] TYPE BASE64 [COMMENT]`.
 fn check_line(line: &str, number: usize) -> Result<String, KeyError> {
     // sshd separates fields with these two characters alone.
-    let words: Vec<&str> = line
-        .split([' ', '\t'])
+    let mut words = split_unquoted(line, &[' ', '\t'])
         .filter(|it| !it.is_empty())
-        .collect();
-    let is_key = |pair: &[&str]| {
-        let blob = STANDARD.decode(pair[1]);
-        blob.is_ok_and(|blob| key_type(&blob) == Some(pair[0]))
-    };
-    let is_printable = !words.iter().any(|word| word.contains(char::is_control));
-    if is_printable && words.windows(2).any(is_key) {
+        .peekable();
+    words.next_if(|word| split_unquoted(word, &[',']).all(is_option));
+    let (name, encoded) = (words.next(), words.next());
+    let is_key = encoded
+        .and_then(encoded_type)
+        .is_some_and(|it| Some(it.as_str()) == name);
+    // A second key would be part of the comment, as when a file lacks its last line end.
+    let is_alone = words.all(|word| encoded_type(word).is_none());
+    let is_printable = !line.contains(|it: char| it.is_control() && it != '\t');
+    if is_key && is_alone && is_printable {
         Ok(line.to_owned())
-    } else if words.iter().any(|word| is_type_name(word)) {
+    } else if name.is_some_and(is_type_name) {
         Err(KeyError::Damaged(number))
     } else {
         Err(KeyError::NotAKey(number))
     }
+}
+
+/// Splits at the separators that are outside double quotes.
+fn split_unquoted<'t>(text: &'t str, separators: &'static [char]) -> impl Iterator<Item = &'t str> {
+    let (mut is_quoted, mut previous) = (false, ' ');
+    text.split(move |character: char| {
+        is_quoted ^= character == '"' && previous != '\\';
+        previous = character;
+        !is_quoted && separators.contains(&character)
+    })
+}
+
+fn is_option(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let name = match text.split_once("=\"") {
+        Some((name, value)) if value.ends_with('"') => name,
+        _ => text.strip_prefix("no-").unwrap_or(&text),
+    };
+    OPTIONS.contains(&name)
+}
+
+/// The type of a complete key in base64.
+fn encoded_type(word: &str) -> Option<String> {
+    let blob = STANDARD.decode(word).ok()?;
+    key_type(&blob).map(str::to_owned)
 }
 
 /// Converts the lines after [`BLOCK_BEGIN`] to one line in OpenSSH's format.
@@ -107,9 +156,8 @@ fn is_type_name(word: &str) -> bool {
 /// The type of a complete key in the wire format (RFC 4253, section 6.6): a list of strings, the type first.
 fn key_type(mut blob: &[u8]) -> Option<&str> {
     let name = str::from_utf8(take_string(&mut blob)?).ok()?;
-    // A certificate also has fields without a length.
     if name.ends_with("-cert-v01@openssh.com") {
-        return is_type_name(name).then_some(name);
+        return after_certificate(name, blob)?.is_empty().then_some(name);
     }
     let mut lengths = Vec::new();
     while !blob.is_empty() {
@@ -125,6 +173,25 @@ fn key_type(mut blob: &[u8]) -> Option<&str> {
         _ => is_type_name(name) && !lengths.is_empty(),
     };
     is_complete.then_some(name)
+}
+
+/// Skips the fields that follow a certificate's type, as OpenSSH's PROTOCOL.certkeys lists them.
+fn after_certificate<'b>(name: &str, mut blob: &'b [u8]) -> Option<&'b [u8]> {
+    let key_strings = match name {
+        _ if name.starts_with("ssh-ed25519") => 1,
+        _ if name.starts_with("sk-ecdsa-") => 3,
+        _ if name.starts_with("ssh-dss") => 4,
+        _ if is_type_name(name) => 2,
+        _ => return None,
+    };
+    // The serial number with the kind, and the period of validity, have no length before them.
+    for (strings, fixed_bytes) in [(1 + key_strings, 12_usize), (2, 16), (5, 0)] {
+        for _ in 0..strings {
+            take_string(&mut blob)?;
+        }
+        blob = blob.get(fixed_bytes..)?;
+    }
+    Some(blob)
 }
 
 fn take_string<'b>(blob: &mut &'b [u8]) -> Option<&'b [u8]> {
@@ -165,6 +232,9 @@ mod tests {
             ("# nothing\n", KeyError::Empty),
             (&format!("{KEY}\r\nhello"), KeyError::NotAKey(2)),
             ("ssh-key (1).pub", KeyError::Damaged(1)),
+            (&format!("{KEY} ann{KEY} bo"), KeyError::Damaged(1)),
+            (&format!("- {KEY}"), KeyError::NotAKey(1)),
+            (&format!("no-pty, restrict {KEY}"), KeyError::NotAKey(1)),
             (&KEY[..40], KeyError::Damaged(1)),
             (&KEY.replace("ssh-ed25519", "ssh-rsa"), KeyError::Damaged(1)),
             (&format!("{KEY} \x1b[2J"), KeyError::Damaged(1)),
@@ -172,6 +242,18 @@ mod tests {
         ] {
             assert_eq!(parse(text), Err(error), "{text}");
         }
+    }
+
+    #[test]
+    fn no_truncated_certificate_passes() {
+        // From `ssh-keygen -s`.
+        let line = "ssh-ed25519-cert-v01@openssh.com \
+            AAAAIHNzaC1lZDI1NTE5LWNlcnQtdjAxQG9wZW5zc2guY29tAAAAID4ElFgcNDi2spNW7ym3VbCWx7hmbSjDq6B5Elqbb+3sAAAA\
+            IFmYkUlvjKNw0KVmLAEWYAJrKiyDK2+gPp5yBQvpYKP9AAAAAAAAAAAAAAABAAAAAWEAAAAAAAAAAAAAAAD//////////wAAAAAA\
+            AAAAAAAAAAAAADMAAAALc3NoLWVkMjU1MTkAAAAgWZiRSW+Mo3DQpWYsARZgAmsqLIMrb6A+nnIFC+lgo/0AAABTAAAAC3NzaC1l\
+            ZDI1NTE5AAAAQBMU8jxmBXji24fmCT6j0str2sUmOks7rK29Xz7wV7S8zrVTfbKhFjnbO0fPtavtyLttqYMLcevygcBA6nrYrgA=";
+        assert!(parse(line).is_ok());
+        assert!((0..line.len()).all(|end| parse(&line[..end]).is_err()));
     }
 
     proptest! {

@@ -4,7 +4,9 @@
 ///
 /// Accepts `HEX`, `sha256:HEX`, `SHA-256=HEX`, and a line of `sha256sum` with or without `--tag`.
 pub fn parse(text: &str) -> Option<String> {
-    let text = text.trim().to_ascii_lowercase().replace("sha-", "sha");
+    let text = crate::pasted::trim(text)
+        .to_ascii_lowercase()
+        .replace("sha-", "sha");
     let is_digest = |word: &&str| {
         matches!(word.len(), 64 | 128) && word.bytes().all(|it| it.is_ascii_hexdigit())
     };

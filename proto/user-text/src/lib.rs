@@ -3,6 +3,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`pasted`] | Trims copied values |
 //! | [`ceph_keyring`] | Reads Ceph keyrings |
 //! | [`checksum`] | Parses SHA-256 and SHA-512 checksums |
 //! | [`escape`] | Makes control characters visible |
@@ -21,6 +22,7 @@ pub mod escape;
 pub mod file;
 pub mod mac;
 pub mod name;
+pub mod pasted;
 #[cfg(test)]
 mod properties;
 pub mod quantity;

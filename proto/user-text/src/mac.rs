@@ -3,7 +3,7 @@
 /// Converts `00:15:5D:AB:CD:EF`, `00-15-5D-AB-CD-EF`, `00155DABCDEF`, `0015.5dab.cdef` and similar forms to
 /// `00:15:5d:ab:cd:ef`. Multicast addresses are not refused here.
 pub fn parse(text: &str) -> Option<String> {
-    let text = text.trim();
+    let text = crate::pasted::trim(text);
     let separator = text.chars().find(|it| [':', '-', '.'].contains(it));
     let groups: Vec<&str> = text.split(separator.unwrap_or(':')).collect();
     let is_group = |group: &&str| {

@@ -84,9 +84,9 @@ async fn first_root(servers: &[Server]) -> Result<Option<(&str, [u8; 32])>, CliE
 
 /// Parses a fingerprint as `clusterctl`, OpenSSL and browsers show it.
 fn fingerprint(text: &str) -> Result<[u8; 32], ValueError> {
-    let text = text.rsplit('=').next().unwrap_or(text).trim();
-    let text = text.to_ascii_lowercase();
-    let digits = text.trim_start_matches("sha256:").replace([':', ' '], "");
+    let text = text.rsplit('=').next().unwrap_or(text);
+    let text = user_text::pasted::compact(text).to_ascii_lowercase();
+    let digits = text.trim_start_matches("sha256:").replace(':', "");
     let bytes = hex::decode(digits).unwrap_or_default();
     <[u8; 32]>::try_from(bytes)
         .map_err(|_| ValueError::Expected("a SHA-256 fingerprint of 64 hexadecimal digits"))

@@ -121,7 +121,8 @@ impl CloudInitArgs {
         }
         if self.ask_password || self.password_file.is_some() {
             let path = self.password_file.as_deref();
-            options.password = Some(crate::password::read_new(path, "--password-file FILE")?);
+            let given = crate::password::read_new(path, "--password-file FILE")?;
+            options.password = Some(password::check(&given).map_err(CliError::local)?.to_owned());
             password::reuse(options, &current.user_data);
         }
         if !self.address.is_empty() {

@@ -64,6 +64,10 @@ impl FromStr for VmUuid {
     type Err = InvalidUuid;
 
     fn from_str(text: &str) -> Result<VmUuid, InvalidUuid> {
+        // Windows writes a GUID in braces.
+        let text = text.trim();
+        let inside = text.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
+        let text = inside.unwrap_or(text);
         let digits = text.replace('-', "");
         let is_well_formed = text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
             && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -142,5 +146,11 @@ mod tests {
         ] {
             assert!(text.parse::<VmUuid>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_pasted_uuid_is_trimmed() {
+        let pasted = " {00000000-0000-0000-0000-00000000002A}\n";
+        assert_eq!(pasted.parse::<VmUuid>().ok(), Some(VmUuid(42)));
     }
 }

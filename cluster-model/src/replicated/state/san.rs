@@ -152,7 +152,7 @@ impl FromStr for Wwid {
             ("2", EUI),
             ("scsi-2", EUI),
         ];
-        let text = text.to_ascii_lowercase();
+        let text = text.trim().to_ascii_lowercase();
         let found = PREFIXES.iter().find_map(|(prefix, (kind, lengths))| {
             let digits = text.strip_prefix(prefix)?;
             (lengths.contains(&digits.len()) && is_hex(digits)).then(|| format!("{kind}.{digits}"))
@@ -184,6 +184,7 @@ impl FromStr for Wwn {
     type Err = InvalidSanName;
 
     fn from_str(text: &str) -> Result<Wwn, InvalidSanName> {
+        let text = text.trim();
         let digits = text.strip_prefix("0x").unwrap_or(text).replace(':', "");
         match u64::from_str_radix(&digits, 16) {
             Ok(number @ 1..) if digits.len() == 16 && is_hex(&digits) => Ok(Wwn(number)),
@@ -225,7 +226,7 @@ mod tests {
     fn every_spelling_of_a_wwid_names_the_same_lun() {
         for digits in ["6001405abcdef0123456789abcdef012", "3001405abcdef012"] {
             for prefix in ["naa.", "0x", "wwn-0x", "3", "scsi-3", ""] {
-                let wwid: Wwid = format!("{prefix}{digits}").to_uppercase().parse().unwrap();
+                let wwid: Wwid = format!(" {prefix}{digits}").to_uppercase().parse().unwrap();
                 assert_eq!(wwid.to_string(), format!("naa.{digits}"));
             }
         }
@@ -236,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_wwn_has_eight_bytes() {
-        let name: Wwn = "0x20000025B500000f".parse().unwrap();
+        let name: Wwn = "0x20000025B500000f\n".parse().unwrap();
         assert_eq!(name.to_string(), "20:00:00:25:b5:00:00:0f");
         assert_eq!(name.to_string().parse(), Ok(name));
         for wrong in ["20:00", "0000000000000000", "+0000025b500000f"] {

@@ -7,6 +7,9 @@ use cluster_model::replicated::state::{Account, SignInMethod};
 use proto::admin::{
     DirectorySettings, GroupAccess, OidcSettings, SignInSettings, SignInSettingsGetRequest,
 };
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tonic::{Code, Status};
 
 use super::accounts::AccountsService;
@@ -47,6 +50,13 @@ pub(in crate::admin) fn certificates(pem: &str) -> Result<String, Status> {
             "ca_pem: expected certificates in PEM, of at most {} KiB",
             PEM_BYTES_MAX >> 10
         )));
+    }
+    let decoded = CertificateDer::pem_slice_iter(kept.as_bytes()).map_while(Result::ok);
+    let (valid, _) = RootCertStore::empty().add_parsable_certificates(decoded);
+    if valid != pem.matches(BEGIN).count() || valid != pem.matches(END).count() {
+        return Err(invalid(
+            "ca_pem: a certificate is truncated or damaged; copy each one again, from its BEGIN line to its END line",
+        ));
     }
     Ok(kept)
 }
@@ -152,11 +162,15 @@ mod tests {
 
     #[test]
     fn only_the_certificates_of_a_pem_file_are_kept() {
-        let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\nBBBB\n-----END CERTIFICATE-----\n";
+        let certificate = include_str!("../storage/volume_security/authority.pem");
         let key = "-----BEGIN PRIVATE KEY-----\nCCCC\n-----END PRIVATE KEY-----\n";
         let saved = format!("\u{feff}{key}{certificate}").replace('\n', "\r\n");
         assert_eq!(certificates(&saved).unwrap(), certificate);
         assert_eq!(certificates(" \n").unwrap(), "");
         assert!(certificates(key).is_err());
+        let (start, end) = (&certificate[..93], &certificate[158..]);
+        for damaged in [start, end, &format!("{start}{end}")] {
+            assert!(certificates(&format!("{certificate}{damaged}")).is_err());
+        }
     }
 }

@@ -12,7 +12,7 @@ use cluster_model::{
     VmSpec,
 };
 use proto::admin as wire;
-use proto::cloud_init::{ssh_keys, user_data};
+use proto::cloud_init::{password, ssh_keys, user_data};
 use tonic::{Code, Status};
 
 use super::{printable, san, spec};
@@ -51,7 +51,7 @@ fn check_new(written: &wire::VmSpec, stored_user_data: &str) -> Result<(), Statu
     printable::check(&spec, &disks, None)
 }
 
-/// Refuses SSH keys and user data that a guest could not use, unless the VM's `stored` user data already has them.
+/// Refuses SSH keys, password hashes and user data that a guest could not use, unless the VM's `stored` user data already has them.
 pub(in crate::admin) fn check_cloud_init(
     written: &wire::VmSpec,
     stored: &str,
@@ -67,10 +67,16 @@ pub(in crate::admin) fn check_cloud_init(
             CLOUD_INIT_BYTES_MAX >> 10
         )));
     }
+    // Generated user data has each key and the hash as a JSON string.
+    let is_stored = |text: &str| stored.contains(&serde_json::Value::from(text).to_string());
+    if let Some(options) = &cloud_init.options
+        && !is_stored(options.password())
+    {
+        password::check(options.password()).map_err(|error| bad_spec(error.to_string()))?;
+    }
     for (index, key) in keys.enumerate() {
-        // Generated user data has each key as a JSON string.
         if let Err(error) = ssh_keys::parse(key)
-            && !stored.contains(&serde_json::Value::from(key.as_str()).to_string())
+            && !is_stored(key)
         {
             let field = format!("cloud_init.options.ssh_keys[{index}]");
             return Err(bad_spec(format!("{field}: {error}")));

@@ -68,6 +68,7 @@ fn cloud_init_data_is_checked_only_if_it_is_new() {
     for (cloud_init, stored) in [
         (json!({"user_data": "users: []"}), "users: []"),
         (json!({"options": {"ssh_keys": [truncated]}}), &*generated),
+        (json!({"options": {"password": "$6$a$b"}}), r#""$6$a$b""#),
     ] {
         let spec = with_cloud_init(cloud_init);
         assert!(check_cloud_init(&spec, stored).is_ok());
