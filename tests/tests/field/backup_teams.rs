@@ -10,6 +10,7 @@ use super::teams::token;
 async fn a_new_team_gets_the_earlier_backups() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let hr = token(&cluster, "ann --role operator --tag hr").await?;
+    cluster.does("team set hr --volume vol-a").await?;
     cluster
         .does("vm create db --memory 32 --disk vol-a:4MiB --tag shop")
         .await?;

@@ -156,6 +156,8 @@ fn check_nic(before: Option<&NicSpec>, nic: &NicSpec) -> Result<(), TeamRefusal>
         bridge: _,
         vlan: _,
         trunks: _,
+        // Checked by `check_team_ports`.
+        security: _,
         // These affect only the VM itself.
         model: _,
         slot: _,

@@ -1,12 +1,14 @@
 //! Tests each team's share of the tables, the histories and the start queue.
 
+use std::collections::BTreeSet;
+
 use super::names;
 use super::site::{Site, spec_of, start};
 use crate::cluster::alert;
 use crate::operations::{ENDED_MAX, NewVm, OperationCommand, Task};
 use crate::scheduling::failover;
 use crate::testing::{name, pc};
-use crate::{Command, Desired, DiskSpec, Observed, Outcome, VmId, VmSpec};
+use crate::{Command, Desired, DiskSpec, Name, Observed, Outcome, Role, VmId, VmSpec};
 
 /// Opens an operation that waits for its client.
 pub(super) fn upload(site: &Site, team: &str) -> Command {
@@ -42,6 +44,30 @@ fn teams_leave_room_for_each_other_and_for_admins() {
     let mut old = Site::new();
     old.world.state.level = 4;
     assert_eq!(fill(&mut old, "shop"), 256);
+}
+
+#[test]
+fn a_full_share_alerts_no_other_team() {
+    struct Member(BTreeSet<Name>);
+    impl alert::Reader for Member {
+        fn has_role(&self, role: Role) -> bool {
+            role == Role::Viewer
+        }
+
+        fn tags(&self) -> Option<&BTreeSet<Name>> {
+            Some(&self.0)
+        }
+
+        fn quote(&self, stored: &str) -> String {
+            stored.to_owned()
+        }
+    }
+    let mut site = Site::new();
+    fill(&mut site, "shop");
+    for (team, expected) in [("shop", true), ("hr", false)] {
+        let alerts = alert::for_reader(&site.world.state, &Member(names(team)), 0);
+        assert_eq!(alerts.iter().any(|it| it.kind == "table-full"), expected);
+    }
 }
 
 #[test]
