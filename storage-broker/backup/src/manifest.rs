@@ -25,6 +25,9 @@ pub struct Manifest {
     pub name: String,
     /// The VM's name at the time.
     pub vm: String,
+    /// The IDs of the cluster and of the VM in it. Absent below format level 5, and if a client wrote the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
     /// The time of the backup, in RFC 3339 format.
     pub taken_at: String,
     /// Whether the guest's file systems were frozen; absent if no freeze was attempted.
@@ -46,7 +49,7 @@ pub struct Manifest {
     /// Set if the disks and the specification are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
-    /// XXH3-128, in hex, of the other fields except the name. Absent before release 0.2.0.
+    /// XXH3-128, in hex, of the other fields except the name and the origin. Absent before release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,
 }
@@ -147,9 +150,9 @@ impl Manifest {
             let place = json!([disk.from, disk.size_bytes, disk.copied_bytes]);
             json!([place, disk.based_on, layers.collect::<Vec<_>>()])
         });
-        let origin = json!([self.vm, self.taken_at, self.sequence, self.schedule]);
+        let creation = json!([self.vm, self.taken_at, self.sequence, self.schedule]);
         let disks: Vec<_> = disks.collect();
-        let mut covered = json!([origin, self.quiesced, self.changes, self.spec, disks]);
+        let mut covered = json!([creation, self.quiesced, self.changes, self.spec, disks]);
         if let Some(encryption) = &self.encryption {
             covered = json!([covered, encryption.key_id, encryption.spec]);
         }

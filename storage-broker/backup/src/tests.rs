@@ -36,6 +36,7 @@ fn manifest(day: u64, disks: Vec<DiskBackup>) -> Manifest {
         version: Manifest::VERSION,
         name: format!("db-{day:05}"),
         vm: "db".into(),
+        origin: None,
         taken_at: humantime::format_rfc3339(time).to_string(),
         quiesced: None,
         schedule: None,

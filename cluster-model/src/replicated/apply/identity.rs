@@ -97,16 +97,23 @@ mod tests {
     }
 
     #[test]
-    fn a_chosen_uuid_claims_no_earlier_backup() {
+    fn a_chosen_uuid_claims_no_backup_of_another_vm() {
         let mut world = World::new(1, 1_024);
         let (before_ms, uuid) = (world.now_ms, VmUuid(7));
         world.now_ms += 60_000;
         let vm = world.create_with("new", with_uuid(Some(uuid)));
         let old = world.create_with("old", with_uuid(None));
-        let found = |uuid, at_ms| world.state.vm_of_backup(uuid, at_ms).map(|it| it.id);
-        assert_eq!(found(uuid, world.now_ms), Some(vm));
-        assert_eq!(found(uuid, before_ms), None);
-        assert_eq!(found(VmUuid::derived(old), world.now_ms), None);
+        let (state, now_ms) = (&world.state, world.now_ms);
+        for (uuid, origin, at_ms, expected) in [
+            (uuid, state.backup_origin(vm), now_ms, Some(vm)),
+            (uuid, state.backup_origin(vm), before_ms, None),
+            (uuid, state.backup_origin(old), now_ms, None),
+            (uuid, format!("elsewhere/{}", vm.0), now_ms, None),
+            (VmUuid::derived(old), state.backup_origin(old), now_ms, None),
+        ] {
+            let found = state.vm_of_backup(uuid, &origin, at_ms);
+            assert_eq!(found.map(|it| it.id), expected, "{origin} at {at_ms}");
+        }
     }
 
     #[test]

@@ -75,14 +75,21 @@ impl ClusterState {
         candidates.find(|vm| vm.uuid() == uuid || self.global_uuid(vm) == uuid)
     }
 
-    /// Finds the VM of which a backup was made, if that is certain. Anyone can give a new VM the UUID of a deleted one,
-    /// so the VM must have existed here at the time, which a manifest records in whole seconds.
-    pub fn vm_of_backup(&self, uuid: VmUuid, taken_at_ms: u64) -> Option<&Vm> {
+    /// Identifies a VM in its backups. Unlike a UUID, no caller can choose this.
+    pub fn backup_origin(&self, vm: VmId) -> String {
+        format!("{}/{}", self.cluster_id(), vm.0)
+    }
+
+    /// Finds the VM of which a backup was made, if that is certain. Anyone can give a new VM the UUID of a deleted or
+    /// foreign one, so the origin must match too. IDs can repeat after a recovery, so the VM must also have existed here
+    /// at the time, which a manifest records in whole seconds.
+    pub fn vm_of_backup(&self, uuid: VmUuid, origin: &str, taken_at_ms: u64) -> Option<&Vm> {
         if self.level < crate::feature_levels::CREATION_TIMES || uuid.is_derived() {
             return None;
         }
         self.vm_known_as(uuid).filter(|vm| {
-            vm.created_at_ms / 1_000 <= taken_at_ms / 1_000
+            self.backup_origin(vm.id) == origin
+                && vm.created_at_ms / 1_000 <= taken_at_ms / 1_000
                 && !self.remotes.origins.contains_key(&vm.id)
         })
     }

@@ -152,5 +152,5 @@ pub(super) fn had_vm(principal: &Principal, manifest: &Manifest) -> bool {
 
 pub(super) fn current_vm<'s>(state: &'s ClusterState, manifest: &Manifest) -> Option<&'s Vm> {
     let uuid = manifest.spec["uuid"].as_str()?.parse().ok()?;
-    state.vm_of_backup(uuid, manifest.taken_at_ms())
+    state.vm_of_backup(uuid, manifest.origin.as_deref()?, manifest.taken_at_ms())
 }

@@ -58,6 +58,7 @@ impl Job<'_> {
             version: Manifest::VERSION,
             name: self.name.to_owned(),
             vm: self.operation.map_or(&vm.name, |it| &it.vm).clone(),
+            origin: None,
             taken_at: output::utc(snapshot.at_ms),
             quiesced: snapshot.quiesced,
             schedule: None,
