@@ -202,7 +202,8 @@ impl Unit {
             (Unit::Kib, _) if has_unit => Ok(bytes(text)?.div_ceil(1 << 10)),
             (Unit::Mib, _) => mib(text),
             (Unit::BytesPerSecond, _) => rate(text),
-            (Unit::MibPerSecond, _) if has_unit => match rate(text)? {
+            // A size comes first, because release 0.2.0 reads `Mb/s` as bytes in these fields.
+            (Unit::MibPerSecond, _) if has_unit => match bytes(number).or_else(|_| rate(text))? {
                 1..MIB => Err(QuantityError::BelowMib(text.into())),
                 bytes => Ok(bytes.div_ceil(MIB)),
             },

@@ -61,7 +61,8 @@ export function parseRate(text: string): number | undefined {
 function parseMibRate(text: string): number | undefined {
   const amount = text.replace(/\/s\s*$/, "");
   if (!/[a-z]/i.test(amount)) return wholeNumber(amount);
-  const bytes = parseRate(text);
+  // As in `cluster set`, `Mb/s` is bytes here.
+  const bytes = parseSize(amount) ?? parseRate(text);
   return bytes && (bytes < MIB ? undefined : Math.ceil(bytes / MIB));
 }
 

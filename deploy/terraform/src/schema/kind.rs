@@ -79,7 +79,9 @@ impl Kind {
             Kind::Set => json!(texts.collect::<BTreeSet<_>>()),
             Kind::Bytes => parsed(quantity::disk_bytes(written))?.into(),
             Kind::Mib => parsed(quantity::mib(written))?.into(),
-            Kind::Rate => quantity::bytes_s(written)
+            // A size comes first, because release 0.2.0 reads `Mb/s` as bytes.
+            Kind::Rate => quantity::bytes(written.trim().trim_end_matches("/s"))
+                .or_else(|_| quantity::bytes_s(written))
                 .map_err(|it| it.to_string())?
                 .into(),
             Kind::Seconds => {

@@ -23,6 +23,7 @@ fn every_spelling_survives_a_round_trip() {
         (Kind::Mib, json!("2048"), json!(2048)),
         (Kind::Rate, json!("100Mbit/s"), json!(12_500_000)),
         (Kind::Rate, json!("100 Mbps"), json!(12_500_000)),
+        (Kind::Rate, json!("100Mb/s"), json!(100_000_000)),
         (Kind::Seconds, json!("1h30m"), json!(5400)),
         (Kind::Seconds, json!("0"), json!(0)),
         (
