@@ -135,7 +135,7 @@ impl CliError {
                 "E-TOKEN" | "E-DENIED" | "E-SIGNIN" | "E-THROTTLED" | "E-TRUST" => exit::DENIED,
                 "E-NOQUORUM" | "E-NOREPORTS" => exit::NO_QUORUM,
                 "E-TIMEOUT" | "E-LEAVING" => exit::TIMED_OUT,
-                "E-CONFIRM" | "E-NAME" => exit::MISUSED,
+                "E-CONFIRM" | "E-NAME" | "E-USAGE" => exit::MISUSED,
                 _ => exit::FAILED,
             },
             CliError::Stranger(_) | CliError::Local(_) => exit::FAILED,

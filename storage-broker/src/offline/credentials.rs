@@ -9,11 +9,11 @@ use user_text::{ceph_keyring, file, smb_password};
 /// The options that name an account and the file with its secret.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct CredentialFiles {
-    /// Account for an SMB share or RBD pool. Optional if the file names only one.
+    /// Account for an SMB share or RBD pool. Optional if the keytab or keyring has only one.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// File with the account's password, or a mount.cifs credentials file.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["keytab", "keyring"])]
+    #[arg(long, value_name = "FILE", requires = "user", conflicts_with_all = ["keytab", "keyring"])]
     password_file: Option<PathBuf>,
     /// Keytab for an SMB share.
     #[arg(long, value_name = "FILE", conflicts_with = "keyring")]

@@ -47,10 +47,7 @@ impl CredentialArgs {
         } else if let Some(path) = &self.keyring {
             credentials.keyring = read_text(path)?;
         } else if let Some(path) = &self.password_file {
-            let account = user_text::smb_password::parse(&read_text(path)?, self.user.as_deref());
-            (credentials.user, credentials.password) = account.map_err(|error| {
-                CliError::Local(format!("cannot use {}: {error}", path.display()))
-            })?;
+            (credentials.user, credentials.password) = read_account(path, self.user.as_deref())?;
         } else if self.user.is_none() {
             return Ok(None);
         } else if VolumeKind::of(&user_text::volume::url(url)) == VolumeKind::Smb {
@@ -61,6 +58,21 @@ impl CredentialArgs {
             })?;
         }
         Ok(Some(credentials))
+    }
+}
+
+/// Returns the user and the password. Omitting `--user` is a usage error, unless the file supplies it.
+fn read_account(path: &Path, user: Option<&str>) -> Result<(String, String), CliError> {
+    let account = read_text(path).and_then(|text| {
+        user_text::smb_password::parse(&text, user)
+            .map_err(|error| CliError::Local(format!("cannot use {}: {error}", path.display())))
+    });
+    match account {
+        Err(CliError::Local(message)) if user.is_none() => Err(CliError::Refused {
+            code: "E-USAGE".into(),
+            message,
+        }),
+        other => other,
     }
 }
 
@@ -88,4 +100,25 @@ fn read(path: &Path) -> Result<Vec<u8>, CliError> {
 fn read_text(path: &Path) -> Result<String, CliError> {
     user_text::file::decode(&read(path)?)
         .map_err(|error| CliError::Local(format!("cannot read {}: {error}", path.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::exit;
+
+    #[test]
+    fn a_bare_password_without_a_user_is_a_usage_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, user, expected) in [
+            ("secret", None, Some(exit::MISUSED)),
+            ("secret", Some("ann"), None),
+            ("username=ann\npassword=secret", None, None),
+            ("two\nlines", Some("ann"), Some(exit::FAILED)),
+        ] {
+            std::fs::write(file.path(), text).unwrap();
+            let error = read_account(file.path(), user).err();
+            assert_eq!(error.map(|it| it.exit_code()), expected, "{text}");
+        }
+    }
 }

@@ -209,4 +209,13 @@ pub(super) const CODES: &[ErrorCode] = &[
         ],
         manual: Some("concepts/operations.md"),
     },
+    ErrorCode {
+        name: "E-USAGE",
+        meaning: "A required option is missing.",
+        causes: &[
+            "`--password-file` was given without `--user`, and no account could be read from the file.",
+        ],
+        next_steps: &["Add `--user NAME`, or a `username=NAME` line to a credentials file."],
+        manual: Some("how-to/smb.md#add-the-volume"),
+    },
 ];
