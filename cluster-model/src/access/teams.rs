@@ -78,7 +78,16 @@ impl ClusterState {
         if priority > max && before.is_none_or(|it| priority > it.priority) {
             return Err(TeamRefusal::Priority { priority, max });
         }
-        fields::check(before, spec)
+        fields::check(before, spec, self.restricts(who))
+    }
+
+    /// Whether the caller is bound by lists, and denied the options that affect other teams. After an upgrade, a team's
+    /// requests keep working until an administrator restricts it.
+    pub fn restricts(&self, who: &CallerIdentity) -> bool {
+        // Choosing a tag without lists must not avoid the lists of another.
+        who.narrowed_to().is_some_and(|scope| {
+            self.settings.restrict_teams || scope.iter().any(|tag| self.teams.contains_key(tag))
+        })
     }
 
     /// Returns a tag of `scope` whose quota a VM would escape by getting these tags.

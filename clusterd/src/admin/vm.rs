@@ -225,7 +225,7 @@ impl AdminService {
         };
         if request.skip_admission
             && (principal.who().role() < Some(cluster_model::access::Role::Admin)
-                || principal.narrowed_to().is_some())
+                || self.state().restricts(principal.who()))
         {
             return Err(super::error::status(
                 tonic::Code::PermissionDenied,

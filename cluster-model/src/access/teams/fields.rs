@@ -10,7 +10,11 @@ use crate::replicated::state::{
 };
 
 /// Checks a new specification, or a change from `before`.
-pub(super) fn check(before: Option<&VmSpec>, spec: &VmSpec) -> Result<(), TeamRefusal> {
+pub(super) fn check(
+    before: Option<&VmSpec>,
+    spec: &VmSpec,
+    is_restricted: bool,
+) -> Result<(), TeamRefusal> {
     let VmSpec {
         boot,
         nics,
@@ -39,12 +43,14 @@ pub(super) fn check(before: Option<&VmSpec>, spec: &VmSpec) -> Result<(), TeamRe
         notes: _,
         overwrite_disks: _,
     } = spec;
-    check_scheduling(
-        before.map(|it| it.scheduling).unwrap_or_default(),
-        *scheduling,
-    )?;
-    for nic in nics {
-        check_nic(same_nic(before, nic), nic)?;
+    if is_restricted {
+        check_scheduling(
+            before.map(|it| it.scheduling).unwrap_or_default(),
+            *scheduling,
+        )?;
+        for nic in nics {
+            check_nic(same_nic(before, nic), nic)?;
+        }
     }
     match boot {
         Boot::Disk(config) => check_qemu(before, config),

@@ -17,14 +17,14 @@ use crate::replicated::state::{
 type Verdict = Result<(), TeamRefusal>;
 
 impl ClusterState {
-    /// Checks the resources that a command would use, if the caller is limited to tags. The node that receives a
+    /// Checks the resources that a command would use, if the caller is restricted. The node that receives a
     /// request checks this, and so does the leader for a request from a learner.
     pub fn check_team_request(
         &self,
         who: &CallerIdentity,
         command: &Command,
     ) -> Result<(), TeamRefusal> {
-        match who.narrowed_to() {
+        match who.narrowed_to().filter(|_| self.restricts(who)) {
             Some(scope) => Request { state: self, scope }.check(command),
             None => Ok(()),
         }
@@ -135,29 +135,24 @@ impl Request<'_> {
         }
         // A drain chooses among all volumes of its destination.
         let moves_disks = |it: &VmSpec| it.scheduling.drain == DrainStrategy::WithStorage;
-        if moves_disks(spec) && !before.is_some_and(moves_disks) && self.lists(&spec.tags).is_some()
-        {
+        if moves_disks(spec) && !before.is_some_and(moves_disks) {
             let option = "scheduling.drain to with-storage";
             return Err(TeamRefusal::Reserved { option });
         }
         Ok(())
     }
 
-    /// Returns the lists of the caller's teams among a VM's tags; `None` if the caller may use anything.
-    fn lists(&self, tags: &BTreeSet<Name>) -> Option<Vec<&Team>> {
-        let teams = &self.state.teams;
-        // Choosing a tag without lists must not avoid the lists of another.
-        let is_bound = self.state.settings.restrict_teams
-            || self.scope.iter().any(|tag| teams.contains_key(tag));
-        let own = tags
-            .intersection(self.scope)
-            .filter_map(|tag| teams.get(tag));
-        is_bound.then(|| own.map(|team| &**team).collect())
+    /// Returns the lists of the caller's teams among a VM's tags.
+    fn lists(&self, tags: &BTreeSet<Name>) -> Vec<&Team> {
+        let own = tags.intersection(self.scope);
+        own.filter_map(|tag| self.state.teams.get(tag))
+            .map(|team| &**team)
+            .collect()
     }
 
     fn check_volume(&self, tags: &BTreeSet<Name>, id: VolumeId) -> Verdict {
-        match (self.lists(tags), self.state.volumes.get(&id)) {
-            (Some(teams), Some(volume)) if !teams.iter().any(|it| it.volumes.contains(&id)) => {
+        match self.state.volumes.get(&id) {
+            Some(volume) if !self.lists(tags).iter().any(|it| it.volumes.contains(&id)) => {
                 let volume = volume.name.clone();
                 Err(TeamRefusal::Volume { volume })
             }
@@ -166,9 +161,7 @@ impl Request<'_> {
     }
 
     fn check_port(&self, tags: &BTreeSet<Name>, nic: &NicSpec) -> Verdict {
-        let Some(mut teams) = self.lists(tags) else {
-            return Ok(());
-        };
+        let mut teams = self.lists(tags);
         let network = nic.bridge.clone();
         teams.retain(|team| team.networks.iter().any(|it| it.as_str() == network));
         if teams.is_empty() {

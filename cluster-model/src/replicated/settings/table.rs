@@ -400,7 +400,7 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     restrict_teams in Access(3) {
         meaning: "Whether a team without lists is denied all networks, VLANs and volumes.",
-        details: "Otherwise it may use any. `clusterctl team set` gives a team its lists. In a cluster created by an \
+        details: "Otherwise it is unrestricted until `clusterctl team set` gives it lists. In a cluster created by an \
             earlier release, it is off until you set it.",
         allowed: Allowed::Boolean,
         title: "Restrict teams",

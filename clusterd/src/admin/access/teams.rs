@@ -67,7 +67,7 @@ pub(in crate::admin) fn confine_copy(
     {
         warnings.push(format!("the new VM has the CPU weight {default}"));
     }
-    if who.narrowed_to().is_some()
+    if state.restricts(who)
         && let Some(policy) = &mut spec.scheduling
     {
         let drain = policy
@@ -87,6 +87,23 @@ mod tests {
     use cluster_model::access::Role;
 
     use super::*;
+
+    #[test]
+    fn only_a_restricted_team_loses_the_drain_strategy_of_a_copy() {
+        let who = CallerIdentity::Bearer(Bearer {
+            token: "t".into(),
+            user: Name::new("ann").unwrap(),
+            role: Role::Operator,
+            tags: [Name::new("shop").unwrap()].into(),
+        });
+        for is_restricted in [false, true] {
+            let (mut state, mut copy) = (ClusterState::default(), wire::VmSpec::default());
+            state.settings.restrict_teams = is_restricted;
+            copy.scheduling.get_or_insert_default().drain = Some("stay".into());
+            confine_copy(&state, &who, &mut copy);
+            assert_eq!(copy.scheduling.unwrap().drain.is_none(), is_restricted);
+        }
+    }
 
     #[test]
     fn a_copy_by_a_team_loses_a_high_cpu_weight() {

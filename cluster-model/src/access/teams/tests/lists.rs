@@ -209,3 +209,31 @@ fn a_team_cannot_hold_up_a_planned_migration() {
         site.world.abort(migration);
     }
 }
+
+#[test]
+fn an_upgrade_takes_no_option_from_a_team_without_lists() {
+    let mut site = site();
+    let spec = VmSpec {
+        tags: names("hr"),
+        ..pc(|_| {})
+    };
+    let vm = site.stopped("payroll", spec);
+    let edits: [fn(&mut VmSpec, &mut DiskSpec); 4] = [
+        |_, disk| disk.limits.iops = 100,
+        |_, disk| disk.limits.iops = 0,
+        |spec, _| spec.scheduling.auto_migrate = false,
+        |spec, _| spec.scheduling.drain = DrainStrategy::Stay,
+    ];
+    for edit in edits {
+        site.request("hr", site.change(vm, edit)).unwrap();
+    }
+    let vm = site.running("ledger", spec_of("hr"), 1);
+    let migration = site.world.queue(vm, NodeId(2), MigrationCause::Repair);
+    let reason = String::new();
+    check(
+        &mut site,
+        "hr",
+        Command::AbortMigration { migration, reason },
+        "",
+    );
+}
