@@ -94,6 +94,12 @@ impl Request<'_> {
                     .filter(|volume| vm.disks.iter().all(|disk| disk.volume != volume.id))
                     .try_for_each(|volume| self.check_volume(&vm.spec.tags, volume.id))
             }
+            // Unlinking a stopped VM can copy its disks within their volume.
+            Task::MoveDisks { to, .. }
+                if vm.is_some_and(|vm| vm.disks.iter().all(|disk| disk.volume == *to)) =>
+            {
+                Ok(())
+            }
             Task::Backup { to: Some(to), .. } | Task::MoveDisks { to, .. } => {
                 vm.map_or(Ok(()), |vm| self.check_volume(&vm.spec.tags, *to))
             }

@@ -237,3 +237,11 @@ fn an_upgrade_takes_no_option_from_a_team_without_lists() {
         "",
     );
 }
+
+#[test]
+fn a_vm_can_be_unlinked_on_an_unlisted_volume() {
+    let mut site = site();
+    site.world.settings(|it| it.restrict_teams = true);
+    let (vm, to) = (site.stopped("payroll", spec_of("hr")), site.world.volume());
+    check(&mut site, "hr", start(Task::MoveDisks { vm, to }), "");
+}
