@@ -71,8 +71,8 @@ fn a_full_share_alerts_no_other_team() {
 }
 
 #[test]
-fn a_vm_has_one_open_shutdown() {
-    for (level, expected) in [(4, 3), (5, 1)] {
+fn a_shutdown_joins_an_identical_one_and_cancels_none() {
+    for (level, expected) in [(4, 3), (5, 2)] {
         let mut site = Site::new();
         let vm = site.running(
             "stuck",

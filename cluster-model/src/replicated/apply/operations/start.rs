@@ -194,8 +194,13 @@ impl ClusterState {
                 }
                 self.request_power_action(entry, *vm, PowerAction::Shutdown)?;
                 operation.guest_started = self.vm(*vm)?.started;
-                if let Some(open) = self.merge_shutdown(entry, &operation) {
-                    return Ok(open);
+                let is_repeated = |it: &&Operation| {
+                    it.task == *task && it.guest_started == operation.guest_started
+                };
+                if self.level >= TEAM_ISOLATION
+                    && let Some(open) = self.open_operations().find(is_repeated)
+                {
+                    return Ok(open.id);
                 }
             }
             Task::Apply {
@@ -218,24 +223,6 @@ impl ClusterState {
             self.end_operation(entry, id, Ending::Succeeded(text!(Created).into()));
         }
         Ok(id)
-    }
-
-    /// Keeps one open shutdown per VM: returns the one that `new` repeats, or cancels the one that it replaces.
-    fn merge_shutdown(&mut self, entry: &mut Entry<'_>, new: &Operation) -> Option<OperationId> {
-        if self.level < TEAM_ISOLATION {
-            return None;
-        }
-        let is_alike = |it: &&Operation| {
-            matches!(it.task, Task::Shutdown { .. }) && it.task.vm() == new.task.vm()
-        };
-        let open = self.open_operations().find(is_alike)?;
-        let id = open.id;
-        if open.task == new.task && open.guest_started == new.guest_started {
-            return Some(id);
-        }
-        let reason = text!(OperationReplaced).to_owned();
-        self.end_operation(entry, id, Ending::Cancelled(reason));
-        None
     }
 
     pub(super) fn new_operation(
