@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::specs::bad;
 use super::vms::Disposal;
 use super::{Applied, Entry};
+use crate::feature_levels::TEAM_ISOLATION;
 use crate::ids::{LogIndex, VmId, VolumeId};
 use crate::replicated::command::TrashCommand;
 use crate::replicated::event::{Object, Severity, counted};
@@ -151,12 +152,31 @@ impl ClusterState {
         let retention_s = self.settings.trash_retention_s;
         let reason = (Severity::Info, text!(TrashExpired));
         self.delete_trash(entry, reason, |_, trashed| trashed.age_s >= retention_s);
+        self.trim_trash(entry);
+    }
 
-        let mut deletions: Vec<LogIndex> = self.trash().map(|(_, it)| it.deletion).collect();
+    /// Deletes the oldest files of the team that has the most, if there are too many. The files of no team count as one
+    /// more team. The leader repeats this until the rest fit.
+    fn trim_trash(&mut self, entry: &mut Entry<'_>) {
+        let excess = self.trash().count().saturating_sub(TRASH_FILES_MAX);
+        let has_shares = self.level >= TEAM_ISOLATION;
+        let team_of = |file: &Leftover| has_shares.then(|| file.tags.clone());
+        let mut teams: BTreeMap<_, Vec<LogIndex>> = BTreeMap::new();
+        for (file, trashed) in self.trash() {
+            teams
+                .entry(team_of(file))
+                .or_default()
+                .push(trashed.deletion);
+        }
+        let largest = teams.into_iter().max_by_key(|(_, files)| files.len());
+        let (team, mut deletions) = largest.unwrap_or_default();
         deletions.sort_unstable();
-        if let Some(&through) = deletions.iter().rev().nth(TRASH_FILES_MAX) {
+        deletions.truncate(excess);
+        if let Some(&through) = deletions.last() {
             let reason = (Severity::Warn, text!(TrashOverflowed));
-            self.delete_trash(entry, reason, |_, trashed| trashed.deletion <= through);
+            self.delete_trash(entry, reason, |file, trashed| {
+                trashed.deletion <= through && team_of(file) == team
+            });
         }
     }
 

@@ -272,6 +272,25 @@ fn the_number_of_files_is_bounded() {
 }
 
 #[test]
+fn a_team_that_fills_the_trash_loses_its_own_files() {
+    for (level, expected) in [(4, "oldest.raw"), (5, "y.raw")] {
+        let mut world = with_trash(FenceClass::GidToken);
+        let [_, _, since] = ["oldest", "y", "z"].map(|vm| create_and_delete(&mut world, vm));
+        for file in world.state.leftovers.values_mut() {
+            if !file.path.starts_with("oldest") {
+                file.tags.insert(name("shop"));
+            }
+        }
+        let (key, file) = world.state.leftovers.pop_last().unwrap();
+        let copies = (1..TRASH_FILES_MAX).map(|number| (format!("{key}{number}"), file.clone()));
+        world.state.leftovers.extend(copies);
+        world.state.level = level;
+        age(&mut world, since, 1);
+        assert_eq!(doomed(&world), [expected]);
+    }
+}
+
+#[test]
 fn a_recovery_keeps_the_files_of_the_trash() {
     let mut world = with_trash(FenceClass::GidToken);
     create_and_delete(&mut world, "db");
