@@ -5,6 +5,7 @@
 
 mod assignment;
 mod pacing;
+mod reservations;
 #[cfg(test)]
 mod tests;
 
@@ -81,7 +82,7 @@ pub(crate) fn next(
             .filter(|vm| hosts.contains_key(&vm.id)),
     );
     let mut notes = Notes::new(state);
-    let mut starts = 0;
+    let (mut starts, mut blocked) = (0, Vec::new());
     for vm in pacing.queue(&waiting) {
         let Some(&at) = hosts.get(&vm.id).filter(|_| starts < STARTS_MAX) else {
             continue;
@@ -103,6 +104,7 @@ pub(crate) fn next(
                 Why::rule("a VM starts after those with a lower start order are ready"),
             );
         } else if !present.fits(&item, at) || forbidding_rule(state, vm, node).is_some() {
+            blocked.push(vm);
             let reason = format!(
                 "it starts on {} when other VMs have moved",
                 state.node_label(node)
@@ -129,6 +131,9 @@ pub(crate) fn next(
         .into_iter()
         .filter(|vm| !hosts.contains_key(&vm.id))
         .collect();
+    blocked.extend_from_slice(&unplaced);
+    blocked.retain(|vm| vm.ownership.cause == OwnershipCause::NodeLost);
+    commands.extend(reservations::reclaim(state, observed, &blocked));
     unplaced.sort_by_key(|vm| notes.last(vm).is_some());
     for vm in unplaced.into_iter().take(NOTES_MAX) {
         let refusal = assignment.refusal(&planned, vm);

@@ -180,3 +180,29 @@ fn run(seed: u64) {
 fn one_team_cannot_hold_up_another() {
     (1..=SEEDS).for_each(run);
 }
+
+#[test]
+fn a_migration_of_a_team_yields_only_the_capacity_that_a_failover_needs() {
+    for (team, memory_mib, is_aborted, fails_over) in [
+        ("shop", 2_200, true, true),
+        ("shop", 64, false, true),
+        ("", 2_200, false, false),
+    ] {
+        let mut site = Site::new();
+        let sized = |team: &str| VmSpec {
+            memory_mib,
+            ..spec_of(team)
+        };
+        let web = site.running("web", sized(team), 1);
+        let payroll = site.running("payroll", sized("hr"), 3);
+        let migration = site.world.queue(web, NodeId(2), MigrationCause::Asked);
+        lead(&mut site.world);
+        site.world.lose(NodeId(3));
+        for _ in 0..3 {
+            lead(&mut site.world);
+        }
+        let state = &site.world.state;
+        assert_eq!(state.migrations[&migration].is_open(), !is_aborted);
+        assert_eq!(state.vms[&payroll].ownership.owner.is_some(), fails_over);
+    }
+}
