@@ -2,11 +2,12 @@
 //!
 //! A session is not in the log, because it changes nothing, and a client can reopen it on another node.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use cluster_model::NodeId;
 use cluster_model::operations::Repository;
+use cluster_model::{Name, NodeId};
 use futures::future::BoxFuture;
 use host_util::lock::MutexExt;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -18,7 +19,7 @@ use super::{Error, FileSystem, Host};
 
 /// Admission control does not count the appliances' memory.
 const SESSIONS_MAX: usize = 3;
-/// One user cannot take all sessions.
+/// One user or team cannot take all sessions.
 const USER_SESSIONS_MAX: usize = SESSIONS_MAX - 1;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// A session that has been idle for this long makes room for another.
@@ -34,6 +35,8 @@ type Started = Option<Result<Vec<FileSystem>, Error>>;
 #[derive(PartialEq)]
 pub(crate) struct Source {
     pub(crate) user: String,
+    /// The tags that the user is limited to.
+    pub(crate) teams: BTreeSet<Name>,
     pub(crate) from: Repository,
     pub(crate) manifest: Manifest,
 }
@@ -78,6 +81,7 @@ impl Sessions {
         }
         let usage = sessions.iter().map(|it| Usage {
             is_own: it.source.user == source.user,
+            is_of_team: !it.source.teams.is_disjoint(&source.teams),
             has_started: it.started.borrow().is_some(),
             is_in_use: Arc::strong_count(it) > 1,
             idle: it.idle(),
@@ -114,6 +118,7 @@ impl Sessions {
 struct Usage {
     /// Whether the session belongs to the user who opens the new one.
     is_own: bool,
+    is_of_team: bool,
     has_started: bool,
     is_in_use: bool,
     idle: Duration,
@@ -121,13 +126,17 @@ struct Usage {
 
 /// Returns the position of the session that a new one replaces, or `None` if there is room.
 fn replaced(sessions: &[Usage]) -> Result<Option<usize>, Error> {
-    let has_full_share = sessions.iter().filter(|it| it.is_own).count() >= USER_SESSIONS_MAX;
+    let has_full_share = sessions
+        .iter()
+        .filter(|it| it.is_own || it.is_of_team)
+        .count()
+        >= USER_SESSIONS_MAX;
     if !has_full_share && sessions.len() < SESSIONS_MAX {
         return Ok(None);
     }
     // A user who browses one backup after another replaces their own sessions.
     let is_spare = |it: &Usage| {
-        let is_abandoned = !has_full_share && it.idle >= IDLE_MIN;
+        let is_abandoned = (!has_full_share || it.is_of_team) && it.idle >= IDLE_MIN;
         !it.is_in_use && ((it.is_own && it.has_started) || is_abandoned)
     };
     let spare = sessions.iter().enumerate().filter(|(_, it)| is_spare(it));
@@ -222,13 +231,20 @@ mod tests {
     fn one_user_cannot_take_all_sessions() {
         let session = |is_own, is_in_use, idle_s| Usage {
             is_own,
+            is_of_team: false,
             has_started: true,
             is_in_use,
             idle: Duration::from_secs(idle_s),
         };
         let (busy, finished) = (session(true, true, 0), session(true, false, 1));
         let (recent, abandoned) = (session(false, false, 1), session(false, false, 300));
+        let of_team = |usage: Usage| Usage {
+            is_of_team: true,
+            ..usage
+        };
         for (sessions, expected) in [
+            (vec![busy, of_team(recent)], None),
+            (vec![busy, of_team(abandoned)], Some(Some(1))),
             (vec![busy, recent], Some(None)),
             (vec![busy, busy], None),
             (vec![busy, finished], Some(Some(1))),

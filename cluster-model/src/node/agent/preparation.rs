@@ -6,6 +6,7 @@
 use super::{Act, NodeView};
 use crate::replicated::command::ReleaseReason;
 use crate::replicated::state::{ClusterState, Disk, Key, Vm};
+use crate::scheduling::fairness::Teams;
 
 /// Concurrent preparations that copy an image. Each competes with guests for storage bandwidth.
 const COPIES_MAX: usize = 2;
@@ -17,6 +18,13 @@ pub(super) fn next_acts(state: &ClusterState, view: &NodeView) -> impl Iterator<
     let is_mine = |vm: &&Vm| state.preparing_node(vm) == Some(view.me);
     let mut mine: Vec<&Vm> = state.vms.with(Key::Unprepared).filter(is_mine).collect();
     let has_begun = |vm: &Vm| vm.preparation.runner == Some(view.me);
+    if mine.len() > COPIES_MAX {
+        let (begun, waiting): (Vec<&Vm>, Vec<&Vm>) = mine.into_iter().partition(|vm| has_begun(vm));
+        let active = begun.iter().map(|&vm| &vm.spec.tags);
+        let waiting = waiting.into_iter().map(|vm| (&vm.spec.tags, vm));
+        mine = Teams::new(state).take_turns(active, waiting);
+        mine.extend(begun);
+    }
     mine.sort_by_key(|vm| !has_begun(vm));
     let (mut copies, mut others) = (0, 0);
     mine.retain(|vm| {
@@ -57,6 +65,29 @@ mod tests {
     use crate::ids::{Incarnation, LogIndex, NodeId};
     use crate::replicated::state::Backing;
     use crate::testing::{World, disk, name};
+
+    #[test]
+    fn teams_take_turns_at_copying_images() {
+        let mut world = World::new(1, 1_024);
+        let [_, _, last] = [("a", "shop"), ("b", "shop"), ("c", "hr")].map(|(label, team)| {
+            let vm = world.create_stopped(label, disk(label));
+            world.state.teams.insert(name(team), Default::default());
+            let created = world.state.vms.get_mut(&vm).unwrap();
+            created.spec.tags.insert(name(team));
+            created.disks[0].image = Some("base".into());
+            world.state.vms.reindex();
+            vm
+        });
+        let view = NodeView {
+            me: NodeId(1),
+            incarnation: Incarnation(1),
+            session_since: Some(LogIndex(6).min(world.state.applied)),
+            lease_valid: true,
+            ..NodeView::default()
+        };
+        let mut acts = next_acts(&world.state, &view);
+        assert!(acts.any(|act| matches!(act, Act::Rekey { vm, .. } if vm == last)));
+    }
 
     #[test]
     fn creating_a_backed_disk_takes_no_copy_slot() {

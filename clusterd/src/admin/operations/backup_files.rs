@@ -94,6 +94,7 @@ impl BackupFilesService {
     ) -> Result<Arc<Session>, Status> {
         let source = Source {
             user: principal.name(""),
+            teams: principal.narrowed_to().cloned().unwrap_or_default(),
             from: backup.from,
             manifest: backup.manifest,
         };
