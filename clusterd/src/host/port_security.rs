@@ -37,17 +37,16 @@ const LIST_TRIES: usize = 10;
 /// The table, and the taps that it covers.
 #[derive(Debug)]
 pub(crate) struct PortFilter {
-    table: Table,
     known: Mutex<Known>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Known {
+    table: Table,
     /// By the name of the tap.
     ports: BTreeMap<String, Port>,
     /// The indexes of the bridges that ignore link-local sources.
     bridges: BTreeSet<u32>,
-    has_table: bool,
 }
 
 #[derive(Debug)]
@@ -66,8 +65,11 @@ pub(crate) type Reservation = Arc<()>;
 impl PortFilter {
     pub(crate) fn new(data_dir: &Path) -> PortFilter {
         PortFilter {
-            table: Table::of(data_dir),
-            known: Mutex::default(),
+            known: Mutex::new(Known {
+                table: Table::of(data_dir),
+                ports: BTreeMap::new(),
+                bridges: BTreeSet::new(),
+            }),
         }
     }
 }
@@ -102,9 +104,9 @@ pub(crate) async fn prepare(
 pub(crate) async fn run(log: Log, monitors: Monitors, faults: Faults) {
     let filter = monitors.port_filter();
     // A restarted daemon's replica may lag behind the table, and must not bring back older rules.
-    while let Some(stamp) = filter.table.stamp().await {
-        filter.known.lock().await.has_table = true;
-        if stamp.applied <= log.state().applied.0 || processes(&monitors).is_empty() {
+    loop {
+        let applied = filter.known.lock().await.table.find().await;
+        if applied <= Some(log.state().applied.0) || processes(&monitors).is_empty() {
             break;
         }
         tokio::time::sleep(INTERVAL).await;
@@ -122,7 +124,7 @@ async fn check(log: &Log, monitors: &Monitors) -> Option<String> {
     let is_needed = processes(monitors)
         .iter()
         .any(|(vm, _)| is_secured(&log.state(), *vm));
-    if !is_needed && !known.has_table {
+    if !is_needed && !known.table.may_exist {
         return None;
     }
     if let Err(error) = known.enforce(log, monitors, &[]).await {
@@ -155,16 +157,12 @@ impl Known {
             .retain(|tap, _| reserved.contains(tap) || links.contains_key(tap));
         self.discover(&links, &processes(monitors));
         let state = log.state();
-        let table = &monitors.port_filter().table;
-        let Some(chains) = self.render(&state) else {
-            if self.has_table {
-                table.delete().await?;
-            }
-            self.has_table = false;
-            return Ok(());
-        };
-        table.load(&chains, state.applied.0).await?;
-        self.has_table = true;
+        self.refresh(&state);
+        let mut taps: Vec<(&str, &[NicSpec])> = Vec::new();
+        for (tap, port) in &self.ports {
+            taps.push((tap.as_str(), port.nics.as_slice()));
+        }
+        self.table.update(&state, &taps).await?;
         let bridges = self.secured_bridges(&state, &links, new);
         for link in links.values() {
             if bridges.contains(&link.index) && !self.bridges.contains(&link.index) {
@@ -215,19 +213,14 @@ impl Known {
         }
     }
 
-    /// Updates the ports from the VMs' records, and returns their chains.
-    fn render(&mut self, state: &ClusterState) -> Option<String> {
+    /// Updates the ports from the VMs' records.
+    fn refresh(&mut self, state: &ClusterState) {
         for port in self.ports.values_mut() {
             let nics = state.vms.get(&port.vm).map(|vm| nics_with(vm, port.mac));
             if let Some(nics) = nics.filter(|it| !it.is_empty()) {
                 port.nics = nics;
             }
         }
-        let ports = self
-            .ports
-            .iter()
-            .map(|(tap, it)| (tap.as_str(), it.nics.as_slice()));
-        ruleset::render(state, &ports.collect::<Vec<_>>())
     }
 
     fn secured_bridges(

@@ -5,8 +5,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster_model::{ClusterState, NicSpec};
 use tokio::io::AsyncWriteExt;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::ruleset::Ruleset;
 
 /// A table for hundreds of ports loads within a second.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,54 +32,71 @@ pub(crate) enum FilterError {
     Links(#[from] io::Error),
 }
 
-/// The name of a table in the `bridge` family.
+/// This node's table in the `bridge` family.
 #[derive(Debug)]
-pub(super) struct Table(String);
-
-/// Identifies a table's contents. It is the comment of a rule, so any flush removes it.
-pub(super) struct Stamp {
-    /// The log index of the state that the table was made from.
-    pub(super) applied: u64,
-    digest: u64,
+pub(super) struct Table {
+    name: String,
+    pub(super) may_exist: bool,
+    /// The rules that this daemon loaded last, and their stamp.
+    loaded: Option<(Ruleset, String)>,
 }
 
 impl Table {
     /// Nodes that share a host each have their own table.
     pub(super) fn of(data_dir: &Path) -> Table {
         let digest = xxh3_64(data_dir.as_os_str().as_encoded_bytes());
-        Table(format!("baton_{:08x}", digest as u32))
+        Table {
+            name: format!("baton_{:08x}", digest as u32),
+            may_exist: false,
+            loaded: None,
+        }
     }
 
-    pub(super) async fn stamp(&self) -> Option<Stamp> {
-        let listed = run("nft", &["list", "chain", "bridge", &self.0, "stamp"], "")
-            .await
-            .ok()?;
-        let (applied, digest) = listed.split('"').nth(1)?.split_once(' ')?;
-        Some(Stamp {
-            applied: applied.parse().ok()?,
-            digest: digest.parse().ok()?,
-        })
+    /// Looks for the table, and returns the log index of the state that it was made from.
+    pub(super) async fn find(&mut self) -> Option<u64> {
+        let stamp = self.stamp().await?;
+        self.may_exist = true;
+        stamp.split_once(' ')?.0.parse().ok()
     }
 
-    /// Replaces the table's rules in one transaction, unless it has these already.
-    pub(super) async fn load(&self, chains: &str, applied: u64) -> Result<(), FilterError> {
-        let digest = xxh3_64(chains.as_bytes());
-        if self.stamp().await.is_some_and(|it| it.digest == digest) {
+    /// Reads the text that identifies the table's contents. It is the comment of a rule, so a flush removes it.
+    async fn stamp(&self) -> Option<String> {
+        let arguments = ["list", "chain", "bridge", self.name.as_str(), "stamp"];
+        let listed = run("nft", &arguments, "").await.ok()?;
+        listed.split('"').nth(1).map(str::to_owned)
+    }
+
+    /// Makes the table match the NICs of these taps in one transaction, or deletes it if none has port security.
+    pub(super) async fn update(
+        &mut self,
+        state: &ClusterState,
+        taps: &[(&str, &[NicSpec])],
+    ) -> Result<(), FilterError> {
+        let found = self.stamp().await;
+        self.may_exist |= found.is_some();
+        // After a failure, a cancellation or a firewall reload, the contents are unknown.
+        let intact = self
+            .loaded
+            .take()
+            .filter(|it| found.as_ref() == Some(&it.1));
+        let (before, mut stamp) = intact.unwrap_or_default();
+        let (wanted, name) = (Ruleset::new(state, taps, &before), &self.name);
+        if wanted.is_empty() {
+            if self.may_exist {
+                let script = format!("add table bridge {name}\ndelete table bridge {name}\n");
+                run("nft", &["-f", "-"], &script).await?;
+            }
+            self.may_exist = false;
             return Ok(());
         }
-        // Unlike a deletion, a flush keeps the hooks registered. Unused chains stay empty until their numbers are reused.
-        let table = format!("table bridge {}", self.0);
-        let stamp = format!("chain stamp {{\nreturn comment \"{applied} {digest}\"\n}}");
-        let script = format!("add {table}\nflush {table}\n{table} {{\n{chains}{stamp}\n}}\n");
-        run("nft", &["-f", "-"], &script).await?;
-        tracing::info!(%table, "loaded the port security rules");
+        if wanted != before {
+            stamp = format!("{} {}", state.applied.0, rand::random::<u64>());
+            run("nft", &["-f", "-"], &wanted.script(name, &before, &stamp)).await?;
+            self.may_exist = true;
+            tracing::info!(table = %name, "loaded the port security rules");
+        }
+        self.loaded = Some((wanted, stamp));
         Ok(())
-    }
-
-    /// Deletes the table if it exists.
-    pub(super) async fn delete(&self) -> Result<(), FilterError> {
-        let script = format!("add table bridge {0}\ndelete table bridge {0}\n", self.0);
-        run("nft", &["-f", "-"], &script).await.map(drop)
     }
 }
 

@@ -6,7 +6,7 @@
 //! ```
 //! No chain accepts a frame. Each drops it or returns, so the checks of a network and of its NIC add up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -17,43 +17,110 @@ use cluster_model::{ClusterState, NicSpec, parse_mac};
 
 const ICMPV6_TYPE: &str = "meta protocol ip6 meta l4proto 58 @th,0,8";
 
-/// Returns the chains for these taps and their NICs, or `None` if none has port security.
-pub(super) fn render(state: &ClusterState, taps: &[(&str, &[NicSpec])]) -> Option<String> {
-    let mut chains = Chains::default();
-    let sent = chains.by_tap(state, taps, PortDirection::Out);
-    let received = chains.by_tap(state, taps, PortDirection::In);
-    if chains.0.is_empty() {
-        return None;
-    }
-    let mut text = include_str!("shared.nft").to_owned();
-    for (rules, number) in &chains.0 {
-        text += &format!("chain c{number} {{\n{rules}\n}}\n");
-    }
-    for (hook, key, jumps) in [
-        ("prerouting", "iifname", &sent),
-        // Frames to the bridge's reserved addresses skip `prerouting`.
-        ("input", "@ll,0,40 0x0180c20000 iifname", &sent),
-        ("postrouting", "oifname", &received),
-    ] {
-        text +=
-            &format!("chain on_{hook} {{\ntype filter hook {hook} priority -300; policy accept;\n");
-        if !jumps.is_empty() {
-            text += &format!("{key} vmap {{ {jumps} }}\n");
-        }
-        text += "}\n";
-    }
-    Some(text)
+/// The contents of the table.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Ruleset {
+    /// The number of each chain, by its rules. The ports of a network share its chains.
+    chains: BTreeMap<String, usize>,
+    /// The elements of the verdict maps.
+    sent: String,
+    received: String,
 }
 
-/// The number of each chain, by its rules. The ports of a network share its chains.
-#[derive(Default)]
-struct Chains(BTreeMap<String, usize>);
+impl Ruleset {
+    /// Translates the NICs of these taps. The chains of `before` keep their numbers.
+    pub(super) fn new(
+        state: &ClusterState,
+        taps: &[(&str, &[NicSpec])],
+        before: &Ruleset,
+    ) -> Ruleset {
+        let mut chains = Chains {
+            before: &before.chains,
+            taken: before.chains.values().copied().collect(),
+            next: 0,
+            numbers: BTreeMap::new(),
+        };
+        let sent = chains.by_tap(state, taps, PortDirection::Out);
+        let received = chains.by_tap(state, taps, PortDirection::In);
+        Ruleset {
+            chains: chains.numbers,
+            sent,
+            received,
+        }
+    }
 
-impl Chains {
+    pub(super) fn is_empty(&self) -> bool {
+        self.chains.is_empty()
+    }
+
+    /// Returns the commands that update the table `name` from `before`, or replace its rules if `before` is empty.
+    ///
+    /// `nft` needs 0.1 s for a VM with the longest lists, so a start must not load the other VMs' chains again.
+    pub(super) fn script(&self, name: &str, before: &Ruleset, stamp: &str) -> String {
+        // Unlike a deletion, a flush keeps the hooks registered. Unused chains stay empty until their numbers are reused.
+        let (mut flushes, mut text) = (String::new(), String::new());
+        if before.is_empty() {
+            flushes += &format!("add table bridge {name}\nflush table bridge {name}\n");
+            text += include_str!("shared.nft");
+        } else {
+            for chain in ["on_prerouting", "on_input", "on_postrouting", "stamp"] {
+                flushes += &format!("flush chain bridge {name} {chain}\n");
+            }
+        }
+        for (rules, number) in &before.chains {
+            if !self.chains.contains_key(rules) {
+                flushes += &format!("flush chain bridge {name} c{number}\n");
+            }
+        }
+        for (rules, number) in &self.chains {
+            if !before.chains.contains_key(rules) {
+                text += &format!("chain c{number} {{\n{rules}\n}}\n");
+            }
+        }
+        for (hook, key, jumps) in [
+            ("prerouting", "iifname", &self.sent),
+            // Frames to the bridge's reserved addresses skip `prerouting`.
+            ("input", "@ll,0,40 0x0180c20000 iifname", &self.sent),
+            ("postrouting", "oifname", &self.received),
+        ] {
+            text += &format!(
+                "chain on_{hook} {{\ntype filter hook {hook} priority -300; policy accept;\n"
+            );
+            if !jumps.is_empty() {
+                text += &format!("{key} vmap {{ {jumps} }}\n");
+            }
+            text += "}\n";
+        }
+        text += &format!("chain stamp {{\nreturn comment \"{stamp}\"\n}}\n");
+        format!("{flushes}table bridge {name} {{\n{text}}}\n")
+    }
+}
+
+/// Collects and numbers the chains of a [`Ruleset`].
+struct Chains<'b> {
+    before: &'b BTreeMap<String, usize>,
+    taken: BTreeSet<usize>,
+    next: usize,
+    numbers: BTreeMap<String, usize>,
+}
+
+impl Chains<'_> {
     /// Returns a jump to a chain with these rules.
     fn jump(&mut self, rules: &[String]) -> String {
-        let next = self.0.len();
-        format!("jump c{}", self.0.entry(rules.join("\n")).or_insert(next))
+        let rules = rules.join("\n");
+        let known = self
+            .numbers
+            .get(&rules)
+            .or(self.before.get(&rules))
+            .copied();
+        let number = known.unwrap_or_else(|| {
+            while !self.taken.insert(self.next) {
+                self.next += 1;
+            }
+            self.next
+        });
+        self.numbers.insert(rules, number);
+        format!("jump c{number}")
     }
 
     /// Returns the elements of a verdict map.

@@ -12,7 +12,7 @@ use nix::sched::{CloneFlags, unshare};
 use socket2::{Domain, Socket, Type};
 
 use super::kernel::{self, Table};
-use super::ruleset;
+use super::ruleset::Ruleset;
 
 fn sh(line: &str) -> String {
     let output = Command::new("sh").args(["-ec", line]).output().unwrap();
@@ -115,13 +115,13 @@ fn security(text: &str) -> PortSecurity {
 async fn send_frames() {
     sh("ip link add br0 up type bridge mcast_snooping 0");
     let (guest, peer) = (plug("bt1n0"), plug("uplink"));
-    let (table, mut state) = (Table::of("data".as_ref()), ClusterState::default());
+    let (mut table, mut state) = (Table::of("data".as_ref()), ClusterState::default());
     let mut nics = [NicSpec {
         bridge: "lan".into(),
         mac: "52:54:00:00:00:01".into(),
         ..NicSpec::default()
     }];
-    assert_eq!(ruleset::render(&state, &[("bt1n0", &nics[..])]), None);
+    state.applied.0 = 7;
     // The first round shows that the bridge itself drops none of the frames.
     for is_enforced in [false, true] {
         for line in include_str!("frames.txt").lines() {
@@ -151,12 +151,14 @@ async fn send_frames() {
                 }
             }
             if is_enforced {
-                let chains = ruleset::render(&state, &[("bt1n0", &nics[..])]).unwrap();
-                table.load(&chains, 7).await.unwrap();
+                table.update(&state, &[("bt1n0", &nics[..])]).await.unwrap();
             }
         }
     }
-    assert_eq!(table.stamp().await.unwrap().applied, 7);
+    sh("nft flush ruleset");
+    table.update(&state, &[("bt1n0", &nics[..])]).await.unwrap();
+    assert!(!passes(&guest, &peer, "ffffffffffff own 88b5 zeros"));
+    assert_eq!(Table::of("data".as_ref()).find().await, Some(7));
 
     kernel::ignore_link_local_sources("br0").await.unwrap();
     assert!(!passes(
@@ -166,8 +168,30 @@ async fn send_frames() {
     ));
     assert!(!sh("bridge fdb").contains("52:54:00:00:00:09"));
 
-    table.delete().await.unwrap();
+    table.update(&state, &[]).await.unwrap();
     assert_eq!(sh("nft list tables"), "");
+}
+
+#[test]
+fn a_new_port_loads_only_its_own_rules() {
+    let [old, new] = [";;deny 10.1.1.1", ";;deny 10.2.2.2"].map(|text| {
+        [NicSpec {
+            security: security(text),
+            ..NicSpec::default()
+        }]
+    });
+    let (state, taps) = (
+        ClusterState::default(),
+        [("bt1n0", &new[..]), ("bt2n0", &old[..])],
+    );
+    let before = Ruleset::new(&state, &taps[1..], &Ruleset::default());
+    let after = Ruleset::new(&state, &taps, &before);
+    let script = after.script("t", &before, "");
+    assert!(
+        script.contains("10.2.2.2") && !script.contains("10.1.1.1"),
+        "{script}"
+    );
+    assert_eq!(Ruleset::new(&state, &taps, &after), after);
 }
 
 #[test]
