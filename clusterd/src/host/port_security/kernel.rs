@@ -32,7 +32,7 @@ pub(crate) enum FilterError {
     Links(#[from] io::Error),
 }
 
-/// This node's table in the `bridge` family.
+/// This node's table in the `bridge` family, and its companion with `host.nft`.
 #[derive(Debug)]
 pub(super) struct Table {
     name: String,
@@ -83,7 +83,9 @@ impl Table {
         let (wanted, name) = (Ruleset::new(state, taps, &before), &self.name);
         if wanted.is_empty() {
             if self.may_exist {
-                let script = format!("add table bridge {name}\ndelete table bridge {name}\n");
+                let script = ["bridge", "inet"]
+                    .map(|it| format!("add table {it} {name}\ndelete table {it} {name}\n"))
+                    .concat();
                 run("nft", &["-f", "-"], &script).await?;
             }
             self.may_exist = false;

@@ -58,18 +58,21 @@ impl Ruleset {
     /// `nft` needs 0.1 s for a VM with the longest lists, so a start must not load the other VMs' chains again.
     pub(super) fn script(&self, name: &str, before: &Ruleset, stamp: &str) -> String {
         // Unlike a deletion, a flush keeps the hooks registered. Unused chains stay empty until their numbers are reused.
-        let (mut flushes, mut text) = (String::new(), String::new());
+        let (mut setup, mut text) = (String::new(), String::new());
         if before.is_empty() {
-            flushes += &format!("add table bridge {name}\nflush table bridge {name}\n");
+            for family in ["bridge", "inet"] {
+                setup += &format!("add table {family} {name}\nflush table {family} {name}\n");
+            }
+            setup += &format!("table inet {name} {{\n{}}}\n", include_str!("host.nft"));
             text += include_str!("shared.nft");
         } else {
             for chain in ["on_prerouting", "on_input", "on_postrouting", "stamp"] {
-                flushes += &format!("flush chain bridge {name} {chain}\n");
+                setup += &format!("flush chain bridge {name} {chain}\n");
             }
         }
         for (rules, number) in &before.chains {
             if !self.chains.contains_key(rules) {
-                flushes += &format!("flush chain bridge {name} c{number}\n");
+                setup += &format!("flush chain bridge {name} c{number}\n");
             }
         }
         for (rules, number) in &self.chains {
@@ -92,7 +95,7 @@ impl Ruleset {
             text += "}\n";
         }
         text += &format!("chain stamp {{\nreturn comment \"{stamp}\"\n}}\n");
-        format!("{flushes}table bridge {name} {{\n{text}}}\n")
+        format!("{setup}table bridge {name} {{\n{text}}}\n")
     }
 }
 

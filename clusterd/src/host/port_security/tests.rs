@@ -1,7 +1,7 @@
 //! Sends real frames through a bridge, in a network namespace of the test's own.
 
 use std::io::Read;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
@@ -167,6 +167,17 @@ async fn send_frames() {
         "0180c200000e 525400000009 88cc zeros"
     ));
     assert!(!sh("bridge fdb").contains("52:54:00:00:00:09"));
+
+    // The host receives the uplink's packet first, because it drops the guest's.
+    sh("ip address add 10.0.0.1/24 dev br0");
+    let host = UdpSocket::bind("0.0.0.0:2").unwrap();
+    host.set_read_timeout(Some(PATIENCE)).unwrap();
+    for (from, to, port) in [(&guest, "0180c200000e", 1), (&peer, "ffffffffffff", 3)] {
+        let frame = format!("{to} own ip 17 0.0.0.0 255.255.255.255 000{port}000200080000");
+        from.send(&bytes(&frame.split(' ').collect::<Vec<_>>()))
+            .unwrap();
+    }
+    assert_eq!(host.recv_from(&mut [0; 8]).unwrap().1.port(), 3);
 
     table.update(&state, &[]).await.unwrap();
     assert_eq!(sh("nft list tables"), "");
