@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::Finding;
 use crate::config::Config;
+use crate::host::port_security;
 
 /// `ip` blocks while another process reconfigures the network.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,14 +53,21 @@ pub(super) async fn check(config: &Config, state: &ClusterState, me: NodeId) -> 
     let nics = state.vms.values().flat_map(|vm| &vm.spec.nics);
     let required = required(networks.chain(nics.map(|nic| port(state, nic, me))));
     let names: Vec<String> = required.keys().cloned().collect();
-    match describe(config, &names).await {
+    let mut found = match describe(config, &names).await {
         Ok(bridges) => findings(&required, &bridges),
         Err(error) => vec![Finding::warning(
             "bridges",
             format!("cannot run `ip link show`: {error}"),
             "install iproute2",
         )],
+    };
+    if port_security::is_used(state)
+        && let Err(error) = port_security::probe().await
+    {
+        let advice = "install nftables, and run clusterd as root";
+        found.push(Finding::warning("port security", error.to_string(), advice));
     }
+    found
 }
 
 /// Describes the bridges that the cluster knows by these names.

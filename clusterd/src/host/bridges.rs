@@ -5,13 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::replicated::level::SCHEDULER;
+use cluster_model::replicated::state::PortSecurity;
 use cluster_model::{ClusterState, Command, NicSpec, NodeId, NodeRole, SchedulingCommand};
 
+use super::port_security;
 use crate::config::Config;
 use crate::log::Log;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
+/// The number of intervals between probes of nftables, until one succeeds.
+const PROBE_INTERVALS: usize = 10;
 /// The log's limit.
 pub(super) const REPORTED_MAX: usize = 256;
 
@@ -38,9 +42,15 @@ pub fn missing<'n>(
 
 /// Keeps the log's record current until the task is dropped.
 pub async fn report(me: NodeId, config: Arc<Config>, log: Log) {
-    loop {
+    let (mut has_filter, mut lacks_filter) = (false, false);
+    for round in (0..PROBE_INTERVALS).cycle() {
         tokio::time::sleep(INTERVAL).await;
-        let Some(bridges) = change(&log.state(), me, &config) else {
+        if round == 0 && !has_filter {
+            let is_needed = port_security::is_used(&log.state());
+            has_filter = is_needed && port_security::probe().await.is_ok();
+            lacks_filter = is_needed && !has_filter;
+        }
+        let Some(bridges) = change(&log.state(), me, &config, lacks_filter) else {
             continue;
         };
         let command = Command::Scheduling(SchedulingCommand::MissingBridges { node: me, bridges });
@@ -63,13 +73,19 @@ pub(super) fn used(state: &ClusterState, me: NodeId) -> BTreeSet<String> {
     state.vms.bridges().into_iter().map(bridge).collect()
 }
 
-fn change(state: &ClusterState, me: NodeId, config: &Config) -> Option<BTreeSet<String>> {
+fn change(
+    state: &ClusterState,
+    me: NodeId,
+    config: &Config,
+    lacks_filter: bool,
+) -> Option<BTreeSet<String>> {
     state
         .nodes
         .get(&me)
         .filter(|node| state.level >= SCHEDULER && node.role != NodeRole::Witness)?;
     let used = used(state, me);
     let now: BTreeSet<String> = missing(config, used.iter().map(String::as_str))
+        .chain(lacks_filter.then_some(PortSecurity::FILTERED_BRIDGES))
         .take(REPORTED_MAX)
         .map(String::from)
         .collect();

@@ -20,8 +20,8 @@ use cluster_model::{ClusterState, NicSpec, Vm, VmId, parse_mac};
 use proto::machine_file::MachineNic;
 use tokio::sync::Mutex;
 
-pub(crate) use self::kernel::FilterError;
 use self::kernel::Table;
+pub(crate) use self::kernel::{FilterError, probe};
 use super::monitors::Monitors;
 use super::taps;
 use super::uplinks::netlink::{self, Link};
@@ -252,6 +252,13 @@ fn list_links() -> io::Result<BTreeMap<String, Link>> {
 fn processes(monitors: &Monitors) -> Vec<(VmId, u32)> {
     let table = monitors.table().borrow().clone();
     table.values().map(|it| (it.vm(), it.pid)).collect()
+}
+
+/// Whether any network or VM of the cluster has port security.
+pub(crate) fn is_used(state: &ClusterState) -> bool {
+    let mut nics = state.vms.values().flat_map(|vm| &vm.spec.nics);
+    state.networks.values().any(|it| !it.security.is_empty())
+        || nics.any(|it| !it.security.is_empty())
 }
 
 fn is_secured(state: &ClusterState, vm: VmId) -> bool {

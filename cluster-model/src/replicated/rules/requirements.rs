@@ -9,7 +9,9 @@ use crate::ids::{NodeId, VolumeId};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::qemu;
-use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, Node, NodeRole, Vm};
+use crate::replicated::state::{
+    ClusterState, Liveness, MaintenanceState, Node, NodeRole, PortSecurity, Vm,
+};
 use crate::text::text;
 
 /// Checks that a node's role, liveness and maintenance state allow it to accept VMs.
@@ -199,6 +201,12 @@ pub(crate) fn requirements(
             .missing_bridges
             .get(&node.id)
             .filter(|_| !vm.exported)?;
+        if missing.contains(PortSecurity::FILTERED_BRIDGES)
+            && vm.spec.nics.iter().any(|nic| state.has_port_security(nic))
+        {
+            let why = text!(NeedsNftables).to_owned();
+            return Some(("bridges", Err(cannot_run(vm, node)(why))));
+        }
         let mut bridges = vm.spec.nics.iter().map(|nic| state.port_of(nic, node.id).0);
         let bridge = bridges.find(|bridge| missing.contains(*bridge))?.to_owned();
         Some((

@@ -34,6 +34,9 @@ impl PortSecurity {
     /// The limit for addresses, and for rules. A packet may be compared with each of them.
     pub const ITEMS_MAX: usize = 32;
 
+    /// Stands among a node's missing bridges if the node cannot enforce port security. No interface has such a name.
+    pub const FILTERED_BRIDGES: &'static str = "filtered bridges (nftables)";
+
     /// Whether everything is allowed.
     pub fn is_empty(&self) -> bool {
         self.guards.is_empty() && self.addresses.is_empty() && self.rules.is_empty()

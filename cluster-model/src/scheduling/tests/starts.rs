@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::replicated::state::{
-    DrainDeadline, DrainStrategy, Liveness, MaintenanceState, NicSpec, Readiness,
+    DrainDeadline, DrainStrategy, Liveness, MaintenanceState, NicSpec, PortGuard, PortSecurity,
+    Readiness,
 };
 use crate::scheduling::drain::{self, Step};
 use crate::scheduling::failover::why_not_running;
@@ -61,6 +62,34 @@ fn unplaceable_vm_does_not_block_its_twin() {
     world.done(report(BTreeSet::new()));
     world.settle();
     assert_eq!(world.node_of(stuck), Some(N2));
+}
+
+#[test]
+fn only_a_vm_with_port_security_waits_for_nftables() {
+    let mut world = World::new(2, 1_000);
+    let [secured, open] = [("a", Some(PortGuard::Mac)), ("b", None)].map(|(label, guard)| {
+        let mut nic = NicSpec {
+            bridge: "br0".into(),
+            mac: format!("02:00:00:00:00:0{label}"),
+            ..NicSpec::default()
+        };
+        nic.security.guards.extend(guard);
+        world.running_with(label, sized(128, |spec| spec.nics.push(nic)), N1)
+    });
+    let report =
+        |bridges| Command::Scheduling(SchedulingCommand::MissingBridges { node: N2, bridges });
+    world.done(report([PortSecurity::FILTERED_BRIDGES.to_owned()].into()));
+    world.lose(N1);
+    world.settle();
+    assert_eq!(
+        (world.node_of(secured), world.node_of(open)),
+        (None, Some(N2))
+    );
+    let why = why_not_running(&world.state, world.vm(secured)).unwrap();
+    assert!(why.contains("nftables"), "{why}");
+    world.done(report(BTreeSet::new()));
+    world.settle();
+    assert_eq!(world.node_of(secured), Some(N2));
 }
 
 #[test]

@@ -102,6 +102,13 @@ impl Table {
     }
 }
 
+/// Checks that this host can load the table, without changing anything.
+pub(crate) async fn probe() -> Result<(), FilterError> {
+    let empty = Ruleset::default();
+    let script = empty.script("baton_probe", &empty, "0 0");
+    run("nft", &["--check", "-f", "-"], &script).await.map(drop)
+}
+
 /// Stops a bridge from learning the sources of link-local frames. LLDP frames can bypass all of its hooks, so a guest
 /// could otherwise attract another's traffic with a forged one.
 pub(super) async fn ignore_link_local_sources(bridge: &str) -> Result<(), FilterError> {

@@ -122,6 +122,7 @@ async fn send_frames() {
         ..NicSpec::default()
     }];
     state.applied.0 = 7;
+    kernel::probe().await.unwrap();
     // The first round shows that the bridge itself drops none of the frames.
     for is_enforced in [false, true] {
         for line in include_str!("frames.txt").lines() {
