@@ -1,18 +1,13 @@
-//! Keeps a team from loosening port security, and from taking the addresses of other VMs.
-
-use core::net::IpAddr;
+//! Keeps a team from loosening port security, and from choosing addresses that its network does not offer.
 
 use crate::access::CallerIdentity;
 use crate::ids::Name;
 use crate::replicated::state::{
-    ClusterState, Key, Network, NicSpec, PortGuard, PortSecurity, Vm, VmSpec, parse_mac,
+    ClusterState, Key, NicSpec, PortGuard, PortSecurity, Vm, VmSpec, parse_mac,
 };
 
 /// The start of generated MAC addresses. No physical router or server has such an address.
 const GENERATED_PREFIX: [u8; 3] = [0x52, 0x54, 0x00];
-
-/// The VLAN of a Linux bridge's untagged ports, unless the host changes it.
-const DEFAULT_VLAN: u16 = 1;
 
 /// The reason that a caller that is limited to tags may not have a NIC.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,8 +27,6 @@ pub enum PortRefusal {
         "it may list only single addresses within those of the network, not {address}; see `clusterctl network list`, or ask an admin"
     )]
     AddressNotOffered { address: String },
-    #[error("it cannot use {address}, which belongs to another VM; choose another address")]
-    AddressTaken { address: IpAddr },
 }
 
 impl VmSpec {
@@ -72,17 +65,17 @@ impl ClusterState {
         let Some(mac) = parse_mac(&nic.mac) else {
             return Ok(());
         };
-        let (own, foreign): (Vec<&Vm>, Vec<&Vm>) =
-            self.vms.with(Key::Mac(mac)).partition(|vm| who.sees(vm));
-        let existing: Vec<&NicSpec> = own
-            .into_iter()
+        let existing: Vec<&NicSpec> = self
+            .vms
+            .with(Key::Mac(mac))
+            .filter(|vm| who.sees(vm))
             .flat_map(nics_of)
             .filter(|it| is_same_nic(it, nic) && it.vlan == nic.vlan && it.trunks == nic.trunks)
             .collect();
         let network = self.network_security(nic);
         if existing.is_empty() {
             let is_guarded = network.is_some_and(|it| it.guards.contains(&PortGuard::Mac));
-            if !foreign.is_empty() || (is_guarded && !mac.starts_with(&GENERATED_PREFIX)) {
+            if is_guarded && !mac.starts_with(&GENERATED_PREFIX) {
                 return Err(PortRefusal::Mac {
                     mac: nic.mac.clone(),
                 });
@@ -100,7 +93,7 @@ impl ClusterState {
             }
             let address = range.first;
             let offers = |it: &PortSecurity| {
-                lists(it, address)
+                it.lists(address)
                     || (it.addresses.is_empty() && !it.guards.contains(&PortGuard::Ip))
             };
             if address != range.last || !network.is_none_or(offers) {
@@ -108,54 +101,8 @@ impl ClusterState {
                     address: range.to_string(),
                 });
             }
-            let mut others = self
-                .vms
-                .values()
-                .filter(|vm| !who.sees(vm))
-                .flat_map(nics_of);
-            if others.any(|it| lists(&it.security, address) && self.are_neighbors(it, nic)) {
-                return Err(PortRefusal::AddressTaken { address });
-            }
         }
         Ok(())
-    }
-
-    /// Finds another network with port security that a NIC reaches through its own choice of a bridge or VLAN.
-    fn bypassed_network(&self, nic: &NicSpec) -> Option<&Name> {
-        let own = self.network_named(&nic.bridge);
-        let untagged = nic.vlan.or(own.is_none().then_some(DEFAULT_VLAN));
-        let bridges = self.bridges_behind(nic);
-        let found = self.networks.iter().find(|(name, network)| {
-            let vlan = network.vlan.unwrap_or(DEFAULT_VLAN);
-            name.as_str() != nic.bridge
-                && !network.security.is_empty()
-                && bridges_of(network).any(|it| bridges.contains(&it))
-                && (untagged == Some(vlan) || has_trunk(nic, vlan))
-        });
-        found.map(|(name, _)| name)
-    }
-
-    /// Whether two NICs share a network, or a VLAN of a bridge.
-    fn are_neighbors(&self, one: &NicSpec, other: &NicSpec) -> bool {
-        let untagged = |nic: &NicSpec| {
-            let of_network = self.network_named(&nic.bridge).and_then(|it| it.vlan);
-            of_network.or(nic.vlan).unwrap_or(DEFAULT_VLAN)
-        };
-        let (bridges, native) = (self.bridges_behind(one), untagged(other));
-        let mut vlans = one.trunks.ids().chain([untagged(one)]);
-        one.bridge == other.bridge
-            || (self
-                .bridges_behind(other)
-                .iter()
-                .any(|it| bridges.contains(it))
-                && vlans.any(|vlan| vlan == native || has_trunk(other, vlan)))
-    }
-
-    fn bridges_behind<'s>(&'s self, nic: &'s NicSpec) -> Vec<&'s String> {
-        match self.network_named(&nic.bridge) {
-            Some(network) => bridges_of(network).collect(),
-            None => vec![&nic.bridge],
-        }
     }
 }
 
@@ -186,22 +133,8 @@ fn is_unchanged(one: &NicSpec, other: &NicSpec) -> bool {
         && (&a.guards, &a.addresses, &a.rules) == (&b.guards, &b.addresses, &b.rules)
 }
 
-fn lists(security: &PortSecurity, address: IpAddr) -> bool {
-    let mut ranges = security.addresses.iter();
-    ranges.any(|it| (it.first..=it.last).contains(&address))
-}
-
-fn has_trunk(nic: &NicSpec, vlan: u16) -> bool {
-    let mut ranges = nic.trunks.0.iter();
-    ranges.any(|&(first, last)| (first..=last).contains(&vlan))
-}
-
 fn nics_of(vm: &Vm) -> impl Iterator<Item = &NicSpec> {
     vm.specs().flat_map(|spec| &spec.nics)
-}
-
-fn bridges_of(network: &Network) -> impl Iterator<Item = &String> {
-    network.elsewhere.values().chain([&network.bridge])
 }
 
 #[cfg(test)]
@@ -237,7 +170,7 @@ mod tests {
     const FOREIGN: &str = "52:54:00:00:00:0a";
 
     #[test]
-    fn a_team_gets_only_free_addresses_of_its_network() {
+    fn a_team_gets_only_addresses_of_its_network() {
         let mut world = World::with_qemus(&[Some(qemu(10))]);
         let mut lan = network(Some(20));
         lan.security.guards.extend(PortGuard::ALL);
@@ -245,20 +178,15 @@ mod tests {
         lan.security
             .addresses
             .push("10.0.0.2-10.0.0.99".parse().unwrap());
-        world.state.networks.insert(name("alias"), lan.clone());
         world.state.networks.insert(name("lan"), lan);
-        world.create_with("other", spec("lan", FOREIGN, "10.0.0.7"));
         let mut trunk = spec("br0", OWN, "10.0.0.8");
         trunk.nics[0].trunks = VlanSet(vec![(10, 30)]);
         for (asked, expected) in [
             (spec("lan", OWN, "10.0.0.8"), "Ok"),
             (spec("br0", OWN, "10.0.0.7"), "Ok"),
-            (spec("lan", OWN, "10.0.0.7"), "AddressTaken"),
-            (spec("alias", OWN, "10.0.0.7"), "AddressTaken"),
             (spec("lan", OWN, "10.0.0.1"), "AddressNotOffered"),
             (spec("lan", OWN, "10.0.0.4/30"), "AddressNotOffered"),
             (spec("closed", OWN, "10.0.0.8"), "AddressNotOffered"),
-            (spec("alias", &FOREIGN.to_uppercase(), "10.0.0.8"), "Mac"),
             (spec("lan", "00:00:5e:00:01:01", "10.0.0.8"), "Mac"),
             (trunk, "Bypass"),
         ] {

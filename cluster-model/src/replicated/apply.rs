@@ -38,6 +38,7 @@ mod networks;
 mod node_names;
 mod operations;
 pub(crate) mod ownership;
+mod port_security;
 mod power_actions;
 mod preconditions;
 mod preparation;

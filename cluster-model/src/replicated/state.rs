@@ -38,6 +38,7 @@ mod rules;
 mod san;
 mod scheduling;
 mod segment_set;
+mod segments;
 mod shared_directories;
 mod sharing;
 pub mod sign_in;

@@ -214,6 +214,7 @@ impl ClusterState {
         for (number, nic) in spec.nics.iter().enumerate() {
             self.check_nic(number, nic)?;
             self.check_mac((vm, spec), number, nic)?;
+            self.check_secured_nic((vm, spec), number, nic)?;
         }
         let is_virtio = disks.iter().all(|disk| disk.bus == Bus::Virtio)
             && spec.nics.iter().all(|nic| nic.model == NicModel::Virtio);

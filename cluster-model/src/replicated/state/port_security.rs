@@ -37,6 +37,11 @@ impl PortSecurity {
     /// Stands among a node's missing bridges if the node cannot enforce port security. No interface has such a name.
     pub const FILTERED_BRIDGES: &'static str = "filtered bridges (nftables)";
 
+    pub(crate) fn lists(&self, address: IpAddr) -> bool {
+        let mut ranges = self.addresses.iter();
+        ranges.any(|it| (it.first..=it.last).contains(&address))
+    }
+
     /// Whether everything is allowed.
     pub fn is_empty(&self) -> bool {
         self.guards.is_empty() && self.addresses.is_empty() && self.rules.is_empty()

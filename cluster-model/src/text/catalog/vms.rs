@@ -180,6 +180,8 @@ messages! {
     NeedsFirmware "needs a VM with firmware"
     TrunksOnVlanNetwork(network) "network {network} is a single VLAN; use a network without a VLAN for a trunk"
     InvalidTrunks(min, max, ranges_max) "use up to {ranges_max} VLANs or ranges of VLANs from {min} to {max}"
+    PortAddressTaken(address) "{address} belongs to a VM with other tags; choose another address, or ask an admin"
+    PortMacShared(mac) "a NIC with port security cannot share {mac} with another NIC; change one of the addresses"
     PortSecurityTooLarge(max) "use up to {max} addresses and {max} rules"
     DiskLimitsUnsupported "limits need a virtio, SCSI or SATA disk of a VM with firmware"
     DiskLimitsCombined "set either a total limit or separate limits for reading and writing"
