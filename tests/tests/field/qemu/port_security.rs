@@ -1,4 +1,4 @@
-//! Port security follows a guest through hot-plugging, a migration and a firewall reload.
+//! Port security follows a guest through hot-plugging, a migration, a firewall reload and a restart of the daemon.
 
 use anyhow::ensure;
 use host_util::testing::wait_until;
@@ -19,60 +19,75 @@ async fn is_confined(cluster: &TestCluster) -> anyhow::Result<()> {
 
 #[test]
 fn a_guest_never_sends_from_a_forged_address() -> anyhow::Result<()> {
-    in_lab("qemu_port_security", Setup::nodes(2), async |cluster| {
-        cluster.does("network add prod --bridge lan").await?;
-        cluster
-            .refuses(
-                "network update prod --addresses 10.77.0.2/24",
-                "whole subnet",
-            )
-            .await?;
-        cluster.does("network update prod --guards all").await?;
-        // A request without the field, as from an older client, keeps the guards.
-        cluster.does("network add prod --bridge lan").await?;
-        ensure!(cluster.does("network list").await?.contains("dhcp"));
-        boot(&cluster, "--firmware bios --memory 256").await?;
-        cluster
-            .does("vm set pc --add-nic prod,addresses=10.77.0.2")
-            .await?;
-        is_confined(&cluster).await?;
+    in_lab(
+        "qemu_port_security",
+        Setup::nodes(2),
+        async |mut cluster| {
+            cluster.does("network add prod --bridge lan").await?;
+            cluster
+                .refuses(
+                    "network update prod --addresses 10.77.0.2/24",
+                    "whole subnet",
+                )
+                .await?;
+            cluster.does("network update prod --guards all").await?;
+            // A request without the field, as from an older client, keeps the guards.
+            cluster.does("network add prod --bridge lan").await?;
+            ensure!(cluster.does("network list").await?.contains("dhcp"));
+            boot(&cluster, "--firmware bios --memory 256").await?;
+            cluster
+                .does("vm set pc --add-nic prod,addresses=10.77.0.2")
+                .await?;
+            is_confined(&cluster).await?;
 
-        // The switch would learn the forged address from a single ARP request.
-        cluster
-            .shell(VM, "ping 10.77.0.1 >/dev/null 2>&1 </dev/null &")
-            .await?;
-        let to = tests::lab::next_node(&cluster, VM, 0).await?;
-        cluster.does(&format!("vm migrate pc --to {to}")).await?;
-        cluster.shell(VM, "kill $(pidof ping)").await?;
-        is_confined(&cluster).await?;
-        ensure!(!run("ip neighbor")?.contains("10.77.0.9"));
+            // The switch would learn the forged address from a single ARP request.
+            cluster
+                .shell(VM, "ping 10.77.0.1 >/dev/null 2>&1 </dev/null &")
+                .await?;
+            let to = tests::lab::next_node(&cluster, VM, 0).await?;
+            cluster.does(&format!("vm migrate pc --to {to}")).await?;
+            cluster.shell(VM, "kill $(pidof ping)").await?;
+            is_confined(&cluster).await?;
+            ensure!(!run("ip neighbor")?.contains("10.77.0.9"));
 
-        let tables = async |count: usize| {
-            let look = async || {
-                Ok((run("nft list tables bridge")?.lines().count() == count).then_some(()))
+            let tables = async |count: usize| {
+                let look = async || {
+                    Ok((run("nft list tables bridge")?.lines().count() == count).then_some(()))
+                };
+                wait_until("the nodes' tables", look).await
             };
-            wait_until("the nodes' tables", look).await
-        };
-        tables(1).await?;
-        run("nft flush ruleset")?;
-        tables(1).await?;
-        is_confined(&cluster).await?;
+            tables(1).await?;
+            run("nft flush ruleset")?;
+            tables(1).await?;
+            is_confined(&cluster).await?;
 
-        cluster
-            .does("vm set pc --edit-nic 0,addresses=10.77.0.9")
-            .await?;
-        guest_finds(&cluster, &ping_from(9)).await?;
-        cluster.does("vm set pc --edit-nic 0,addresses=off").await?;
-        cluster.does("network update prod --guards off").await?;
-        tables(0).await?;
+            // The rules outlive the daemon, and its successor finds the tap without them.
+            cluster.stop_daemon(&to).await?;
+            tables(1).await?;
+            run("nft flush ruleset")?;
+            let node = cluster.local.index_of(&to)?;
+            cluster.local.start_node(node)?;
+            tables(1).await?;
+            let answers = async || Ok(cluster.shell(VM, "true").await.ok());
+            wait_until("the guest's console", answers).await?;
+            is_confined(&cluster).await?;
 
-        // The tap of a guest that started without port security is found later.
-        let back = tests::lab::next_node(&cluster, VM, 0).await?;
-        cluster.does(&format!("vm migrate pc --to {back}")).await?;
-        cluster
-            .does("network update prod --addresses 10.77.0.2")
-            .await?;
-        guest_finds(&cluster, &format!("! {}", ping_from(9))).await?;
-        is_confined(&cluster).await
-    })
+            cluster
+                .does("vm set pc --edit-nic 0,addresses=10.77.0.9")
+                .await?;
+            guest_finds(&cluster, &ping_from(9)).await?;
+            cluster.does("vm set pc --edit-nic 0,addresses=off").await?;
+            cluster.does("network update prod --guards off").await?;
+            tables(0).await?;
+
+            // The tap of a guest that started without port security is found later.
+            let back = tests::lab::next_node(&cluster, VM, 0).await?;
+            cluster.does(&format!("vm migrate pc --to {back}")).await?;
+            cluster
+                .does("network update prod --addresses 10.77.0.2")
+                .await?;
+            guest_finds(&cluster, &format!("! {}", ping_from(9))).await?;
+            is_confined(&cluster).await
+        },
+    )
 }
