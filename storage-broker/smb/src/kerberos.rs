@@ -131,13 +131,13 @@ impl Kerberos {
 
     /// Finds a KDC that answers, with a request that proves nothing and so cannot count as a bad attempt.
     async fn greet(&self, nonce: u32) -> Result<(Kdc, Answer)> {
-        let kdcs = if self.kdcs.is_empty() {
-            kdc::discover(&self.principal.realm).await?
-        } else {
-            self.kdcs.clone()
-        };
         let request = self.initial_request(nonce, &[]);
-        kdc::ask_any(kdcs, &request, self.source).await
+        if self.kdcs.is_empty() {
+            let realm = self.principal.realm.clone();
+            kdc::ask_configured(kdc::SYSTEM_CONFIG.into(), realm, &request, self.source).await
+        } else {
+            kdc::ask_any(self.kdcs.clone(), &request, self.source).await
+        }
     }
 
     fn initial_request(&self, nonce: u32, proofs: &[PaData]) -> Vec<u8> {

@@ -3,7 +3,7 @@
 //! Only TCP is used. Over UDP, a repeated request would count as another bad attempt.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -16,7 +16,7 @@ use super::{profile, refusal};
 use crate::socket;
 
 const PORT: u16 = 88;
-const SYSTEM_CONFIG: &str = "/etc/krb5.conf";
+pub(super) const SYSTEM_CONFIG: &str = "/etc/krb5.conf";
 /// The limit on one exchange, as for a silent file server.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The head start of each KDC over the next one, so that one that is down costs little.
@@ -115,32 +115,36 @@ pub(super) async fn ask_any(
     Ok(select_ok(attempts).await?.0)
 }
 
-/// Returns the realm's KDCs in the host's configuration, or else its name, which Active Directory resolves to them.
-pub(super) async fn discover(realm: &str) -> Result<Vec<Kdc>> {
-    let name = realm.to_owned();
-    let found = host_util::spawn_blocking(move || {
-        configured(
-            &profile::kdc_values(Path::new(SYSTEM_CONFIG), &name)?,
-            &name,
-        )
-    });
-    let found = found
-        .await
-        .unwrap_or_else(|error| Err(io::Error::other(error)));
-    // With this kind of error, a ticket that is still valid stays in use.
-    found.map_err(|error| {
-        StoreError::Unavailable(format!(
-            "cannot find the Kerberos servers of {realm}: {error}; correct that file, or add ?kdc=HOST to the volume's URL"
-        ))
-    })
+/// Like [`ask_any`], for the realm's KDCs in the configuration file at `path`.
+///
+/// A fault of the file is reported, but fails the request only if no KDC answers: other programs edit that file, and
+/// guests lose their disks when a ticket cannot be renewed.
+pub(super) async fn ask_configured(
+    path: PathBuf,
+    realm: String,
+    request: &[u8],
+    source: Option<IpAddr>,
+) -> Result<(Kdc, Answer)> {
+    let found = host_util::spawn_blocking(move || discover(&path, &realm)).await;
+    let (kdcs, fault) = found.map_err(|error| StoreError::Unavailable(error.to_string()))?;
+    if let Some(error) = &fault {
+        tracing::warn!(%error, ?kdcs, "the Kerberos configuration is unusable; trying the likely servers");
+    }
+    match (ask_any(kdcs, request, source).await, fault) {
+        (Err(error), Some(fault)) => Err(StoreError::Unavailable(format!(
+            "{fault}; correct that file, or add ?kdc=HOST to the volume's URL ({error})"
+        ))),
+        (answer, _) => answer,
+    }
 }
 
-fn configured(values: &[String], realm: &str) -> io::Result<Vec<Kdc>> {
-    if values.is_empty() {
-        let host = realm.to_lowercase();
-        return Ok(vec![Kdc { host, port: PORT }]);
-    }
-    let kdcs: Vec<Kdc> = values
+/// Returns the realm's KDCs, or else its name, which Active Directory resolves to them. Also returns the file's fault.
+fn discover(path: &Path, realm: &str) -> (Vec<Kdc>, Option<io::Error>) {
+    let (values, mut fault) = match profile::kdc_values(path, realm) {
+        Ok(values) if !values.is_empty() => (values, None),
+        other => (profile::apparent_kdc_values(path, realm), other.err()),
+    };
+    let mut kdcs: Vec<Kdc> = values
         .iter()
         // MIT Kerberos ignores what follows a host, and Heimdal allows a transport before it.
         .filter_map(|value| value.split_whitespace().next())
@@ -149,11 +153,16 @@ fn configured(values: &[String], realm: &str) -> io::Result<Vec<Kdc>> {
         .filter_map(|it| Kdc::parse(it).ok())
         .collect();
     if kdcs.is_empty() {
-        return Err(io::Error::other(format!(
-            "no `kdc` in {SYSTEM_CONFIG} is HOST[:PORT], and proxies and Unix sockets are not supported"
-        )));
+        let host = realm.to_lowercase();
+        kdcs.push(Kdc { host, port: PORT });
+        if fault.is_none() && !values.is_empty() {
+            fault = Some(io::Error::other(format!(
+                "no `kdc` in {} is HOST[:PORT], and proxies and Unix sockets are not supported",
+                path.display()
+            )));
+        }
     }
-    Ok(kdcs)
+    (kdcs, fault)
 }
 
 #[cfg(test)]
@@ -161,14 +170,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_realms_name_is_used_only_if_no_kdc_is_configured() {
-        let shown = |values: &[String]| -> Vec<String> {
-            let kdcs = configured(values, "B.TEST").unwrap();
-            kdcs.iter().map(Kdc::to_string).collect()
+    fn a_faulty_file_is_reported_and_still_yields_servers() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (lines, expected, is_faulty) in [
+            ("", "r:88", false),
+            (
+                "R = {\nkdc = a # main\nkdc = tcp/b:89\nkdc = [::1]\n}",
+                "a:88 b:89 [::1]:88",
+                false,
+            ),
+            ("Q = {\nkdc = q\nR = {\nkdc = a\n}", "a:88", false),
+            ("R = { # ours\nkdc = a\n}\nS = {\nkdc = s\n}", "a:88", true),
+            ("includedir /dev/null/d\nR = {\nkdc = a\n}", "a:88", true),
+            ("R = {\nkdc = https://p/kdc\n}", "r:88", true),
+            ("\0", "r:88", true),
+        ] {
+            std::fs::write(&file, format!("[realms]\n{lines}")).unwrap();
+            let (kdcs, fault) = discover(file.path(), "R");
+            let kdcs: Vec<String> = kdcs.iter().map(Kdc::to_string).collect();
+            assert_eq!(kdcs.join(" "), expected, "{lines}");
+            assert_eq!(fault.is_some(), is_faulty, "{lines}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failure_names_the_fault_of_the_file() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("[realms]\noops\nR = {{\nkdc = {address}")).unwrap();
+        let _server = host_util::spawn(async move { drop(listener.accept().await) });
+        let Err(error) = ask_configured(file.path().into(), "R".into(), b"", None).await else {
+            panic!("the server sent no answer");
         };
-        let values = ["https://p/kdc", "a # main", "tcp/b:89", "[::1]"].map(String::from);
-        assert_eq!(shown(&values), ["a:88", "b:89", "[::1]:88"]);
-        assert_eq!(shown(&[]), ["b.test:88"]);
-        assert!(configured(&values[..1], "B.TEST").is_err());
+        let error = error.to_string();
+        assert!(
+            error.contains("line 2") && error.contains(&address),
+            "{error}"
+        );
     }
 }

@@ -23,6 +23,23 @@ pub(super) fn kdc_values(path: &Path, realm: &str) -> io::Result<Vec<String>> {
     Ok(search.values)
 }
 
+/// Returns the values that follow the realm's name in the main file, whatever the syntax around them. Release 0.2.0 read
+/// only these, so a host may depend on a file that MIT Kerberos rejects. [`kdc_values`] reports an unreadable file.
+pub(super) fn apparent_kdc_values(path: &Path, realm: &str) -> Vec<String> {
+    let text = read_text(path).unwrap_or_default();
+    text.lines()
+        .map(str::trim)
+        .skip_while(|line| *line != "[realms]")
+        .skip(1)
+        .take_while(|line| !line.starts_with('['))
+        .map(|line| line.split_once('=').unwrap_or((line, "")))
+        .skip_while(|(name, _)| name.trim() != realm)
+        .take_while(|(name, _)| !name.starts_with('}'))
+        .filter(|(name, _)| name.trim() == "kdc")
+        .map(|(_, value)| value.trim().to_owned())
+        .collect()
+}
+
 struct Search<'a> {
     wanted: [&'a str; 3],
     values: Vec<String>,
