@@ -5,25 +5,26 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
 const BLOCK_BEGIN: &str = "---- BEGIN SSH2 PUBLIC KEY ----";
 const BLOCK_END: &str = "---- END SSH2 PUBLIC KEY ----";
-/// The options of an `authorized_keys` line, without `no-`. sshd ignores a line that has any other.
-const OPTIONS: [&str; 17] = [
+/// The options of an `authorized_keys` line that `no-` can negate.
+const SWITCHES: [&str; 7] = [
     "agent-forwarding",
-    "cert-authority",
+    "port-forwarding",
+    "pty",
+    "touch-required",
+    "user-rc",
+    "verify-required",
+    "x11-forwarding",
+];
+/// The options that need a value in quotes.
+const SETTINGS: [&str; 8] = [
     "command",
     "environment",
     "expiry-time",
     "from",
     "permitlisten",
     "permitopen",
-    "port-forwarding",
     "principals",
-    "pty",
-    "restrict",
-    "touch-required",
     "tunnel",
-    "user-rc",
-    "verify-required",
-    "x11-forwarding",
 ];
 
 /// An invalid list of public keys. No message repeats the text, which may be secret.
@@ -110,13 +111,14 @@ fn split_unquoted<'t>(text: &'t str, separators: &'static [char]) -> impl Iterat
     })
 }
 
+/// sshd ignores a line that has any other option.
 fn is_option(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    let name = match text.split_once("=\"") {
-        Some((name, value)) if value.ends_with('"') => name,
-        _ => text.strip_prefix("no-").unwrap_or(&text),
-    };
-    OPTIONS.contains(&name)
+    match text.split_once("=\"") {
+        Some((name, value)) => SETTINGS.contains(&name) && value.ends_with('"'),
+        None if text == "restrict" || text == "cert-authority" => true,
+        None => SWITCHES.contains(&text.strip_prefix("no-").unwrap_or(&text)),
+    }
 }
 
 /// The type of a complete key in base64.
@@ -234,6 +236,9 @@ mod tests {
             ("ssh-key (1).pub", KeyError::Damaged(1)),
             (&format!("{KEY} ann{KEY} bo"), KeyError::Damaged(1)),
             (&format!("- {KEY}"), KeyError::NotAKey(1)),
+            (&format!("from {KEY}"), KeyError::NotAKey(1)),
+            (&format!("no-restrict {KEY}"), KeyError::NotAKey(1)),
+            (&format!("pty=\"no\" {KEY}"), KeyError::NotAKey(1)),
             (&format!("no-pty, restrict {KEY}"), KeyError::NotAKey(1)),
             (&KEY[..40], KeyError::Damaged(1)),
             (&KEY.replace("ssh-ed25519", "ssh-rsa"), KeyError::Damaged(1)),
