@@ -53,7 +53,7 @@ impl<'de> Deserializer<'de> for Field<'de> {
 
     fn deserialize_struct<V: Visitor<'de>>(
         self,
-        _name: &'static str,
+        name: &'static str,
         known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
@@ -61,7 +61,11 @@ impl<'de> Deserializer<'de> for Field<'de> {
             return self.value.deserialize_map(visitor);
         }
         let all = self.value.as_object().into_iter().flat_map(members);
-        let given = all.filter(|(key, field)| !field.value.is_null() || !known.contains(key));
+        let given = all.filter(|(key, field)| {
+            let word = field.value.as_str().unwrap_or_default();
+            let is_omitted = field.value.is_null() || quantity::is_unset(name, key, word);
+            !is_omitted || !known.contains(key)
+        });
         visitor.visit_map(MapDeserializer::<_, Error>::new(given))
     }
 
@@ -71,13 +75,15 @@ impl<'de> Deserializer<'de> for Field<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self.value {
-            Value::Object(map) if map.len() == 1 => {
-                let only = MapDeserializer::<_, Error>::new(members(map));
-                visitor.visit_enum(MapAccessDeserializer::new(only))
-            }
-            other => other.deserialize_enum(name, variants, visitor),
+        let mut given = Vec::from_iter(self.value.as_object().into_iter().flat_map(members));
+        if given.len() > 1 {
+            given.retain(|(_, field)| !field.value.is_null());
         }
+        if given.len() != 1 {
+            return self.value.deserialize_enum(name, variants, visitor);
+        }
+        let only = MapDeserializer::<_, Error>::new(given.into_iter());
+        visitor.visit_enum(MapAccessDeserializer::new(only))
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

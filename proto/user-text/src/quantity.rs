@@ -126,6 +126,20 @@ pub fn is_off(text: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(text.trim()))
 }
 
+/// Whether the text is a word with which a flag unsets this field of an API message. Unlike [`is_off`], it is not 0.
+pub fn is_unset(message: &str, field: &str, text: &str) -> bool {
+    let words = match (message, field) {
+        (_, "vlan" | "mtu") => ["off", "none"],
+        ("Quota", _) | ("Allowance", "vcpus" | "memory_mib" | "storage_bytes") => {
+            ["unlimited", "none"]
+        }
+        _ => return false,
+    };
+    words
+        .iter()
+        .any(|word| word.eq_ignore_ascii_case(text.trim()))
+}
+
 /// Parses the value of any numeric field. Its name declares its unit, as in `memory_mib`, and a plain number is in that unit.
 pub fn field(name: &str, text: &str) -> std::result::Result<u64, FieldError> {
     match Unit::of(name) {

@@ -144,6 +144,18 @@ fn numbers_may_have_units_and_null_is_omitted() {
     let error = apply(json!({"memory_mib": "1h"})).unwrap_err();
     assert!(error.message.contains("spec.memory_mib: expected a size"));
     assert!(apply(json!({"unknown": null})).is_err());
+    let written = json!({"boot": {"disk": {}, "linux": null}, "nics": [{"vlan": "off"}]});
+    let plain = json!({"boot": {"disk": {}}, "nics": [{}]});
+    assert_eq!(apply(written).unwrap(), apply(plain).unwrap());
+    assert!(apply(json!({"vcpus": "unlimited"})).is_err());
+}
+
+#[test]
+fn an_unlimited_quota_is_unset_and_not_zero() {
+    let body = Some(json!({"vcpus": "unlimited", "memory_mib": 0}));
+    let request = translate::<QuotaSetRequest>("QuotaSet", &["shop"], Request::put("/"), body);
+    let quota = request.unwrap().quota.unwrap();
+    assert_eq!((quota.vcpus, quota.memory_mib), (None, Some(0)));
 }
 
 #[test]

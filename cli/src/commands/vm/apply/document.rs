@@ -172,6 +172,8 @@ spec:
                 r#""tags": ["no", "7", "12e3", "1.10"]"#,
             ),
             ("boot: {disk: ~}", r#""boot": {"disk": {}}"#),
+            ("boot: {linux: ~, disk: {}}", r#""boot": {"disk": {}}"#),
+            ("nics: [{vlan: off, mtu: none}]", r#""nics": [{}]"#),
             (
                 "nics: [&a {vlan: 1, mtu: 2}, {vlan: 3, <<: [*a, {mtu: 4}]}]",
                 r#""nics": [{"vlan": 1, "mtu": 2}, {"vlan": 3, "mtu": 2}]"#,

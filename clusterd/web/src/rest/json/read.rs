@@ -35,15 +35,22 @@ pub fn merge(
                 expected(at, &format!("{known}, but found {}", quoted(key)))
             })?;
         let at = format!("{at}{}{key}", if at.is_empty() { "" } else { "." });
+        let word = json.as_str().unwrap_or_default();
+        let is_unset = quantity::is_unset(message.descriptor().name(), key, word);
         match &member.source {
             // As in protobuf's own JSON mapping. Go writes an empty list like this, and Java any unset member.
-            _ if json.is_null() => {}
+            _ if json.is_null() || is_unset => {}
             Source::Field(field) => message.set_field(field, field_value(field, json, &at)?),
             Source::Oneof(oneof) => {
-                let only = json.as_object().filter(|object| object.len() == 1);
-                let chosen = only.and_then(|object| {
+                let all = json.as_object().into_iter().flatten();
+                let mut given = all.filter(|(_, value)| !value.is_null());
+                let only = given.next().filter(|_| given.next().is_none());
+                let chosen = only.and_then(|(name, value)| {
                     let mut fields = oneof.fields();
-                    fields.find_map(|it| Some((object.get(&contract::alternative_name(&it))?, it)))
+                    Some((
+                        value,
+                        fields.find(|it| contract::alternative_name(it) == *name)?,
+                    ))
                 });
                 let (json, field) = chosen.ok_or_else(|| {
                     let names = oneof
