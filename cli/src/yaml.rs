@@ -38,7 +38,9 @@ pub(crate) fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
     let mut values: Vec<Value> = Deserializer::from_str(text)
         .map(|document| Node { used, depth: 0 }.deserialize(document))
         .collect::<Result<_, YamlError>>()?;
-    for (value, document) in values.iter_mut().zip(Deserializer::from_str(text)) {
+    // The parser reveals only local tags. Strings keep their text from the first reading.
+    let retagged = text.replace("!!binary", "!binary");
+    for (value, document) in values.iter_mut().zip(Deserializer::from_str(&retagged)) {
         if !value.is_null() {
             Resolve(value).deserialize(document)?;
         }
@@ -223,6 +225,16 @@ mod tests {
         let read = documents("a: &a [1]\nb: *a\n---\n").unwrap();
         let expected = serde_json::json!({"a": [1], "b": [1]});
         assert_eq!(read, [expected, Value::Null]);
+    }
+
+    #[test]
+    fn binary_scalars_are_decoded() {
+        let read =
+            documents("a: &a !!binary |\n  aGVs\n  bG8=\nb: *a\nc: x !!binary aGk=\n").unwrap();
+        let expected = serde_json::json!({"a": "hello", "b": "hello", "c": "x !!binary aGk="});
+        assert_eq!(read, [expected]);
+        let error = documents("a: !!binary /w==").unwrap_err().to_string();
+        assert!(error.contains("UTF-8"), "{error}");
     }
 
     #[test]

@@ -1,10 +1,12 @@
-//! Reads a YAML document a second time, to restore the text of its numbers and to apply its merge keys.
+//! Reads a YAML document a second time, to restore the text of its numbers, decode `!!binary` and apply merge keys.
 //!
 //! The parser gives either a scalar's type or its text. Both are needed, because PyYAML leaves a string such as `12e3`
 //! unquoted, which is a number since YAML 1.2.
 
 use std::fmt;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
@@ -18,6 +20,17 @@ impl<'de> DeserializeSeed<'de> for Resolve<'_> {
     fn deserialize<D: de::Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
         if self.0.is_array() || self.0.is_object() {
             return from.deserialize_any(self);
+        }
+        if let Value::String(text) = &mut *self.0 {
+            // The first reading has refused every other local tag.
+            if let serde_norway::Value::Tagged(_) = serde_norway::Value::deserialize(from)? {
+                let bytes = STANDARD.decode(text.replace(char::is_whitespace, ""));
+                let Ok(Ok(decoded)) = bytes.map(String::from_utf8) else {
+                    return Err(de::Error::custom("`!!binary` needs UTF-8 text in base64"));
+                };
+                *text = decoded;
+            }
+            return Ok(());
         }
         if !self.0.is_number() {
             return IgnoredAny::deserialize(from).map(|_| ());
