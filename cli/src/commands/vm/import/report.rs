@@ -66,7 +66,7 @@ impl SourceVm {
         kept.extend(
             self.cd_files
                 .iter()
-                .map(|file| format!("CD image {}", file.name)),
+                .map(|file| format!("CD image {}, which all teams can read", file.name)),
         );
         kept.extend(self.nics.iter().map(|nic| format!("network {nic}")));
         kept.extend(self.tags.iter().map(|tag| format!("tag {tag}")));

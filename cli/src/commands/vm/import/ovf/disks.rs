@@ -135,7 +135,9 @@ pub(super) fn read_cd_drive(
             "the CD {} was disconnected, and is inserted (vm set --eject)",
             image.name
         ));
-    } else if system.peek("BootOrderSection/@type") == Some("cdrom") {
+        // The original never booted this CD, which may be an installer that erases the disks.
+        vm.boots_from_cd = false;
+    } else if vm.cd_files.is_empty() && system.peek("BootOrderSection/@type") == Some("cdrom") {
         vm.boots_from_cd = true;
     }
     vm.cd_drive = true;

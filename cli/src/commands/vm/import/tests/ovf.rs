@@ -191,11 +191,21 @@ fn the_cds_of_a_package_are_kept() {
     let source = Source::new("ova", text).disk("a.iso", 2).disk("b.iso", 1);
     source.reports(
         "",
-        &["CD image a.iso", "CD image b.iso", "dropped  nothing"],
+        &[
+            "CD image a.iso, which all teams",
+            "CD image b.iso",
+            "dropped  nothing",
+        ],
     );
     let mut import = source.import("").unwrap();
     assert!(import.vm.boots_from_cd && import.vm.disks.is_empty());
     assert_eq!(import.cd_files().unwrap().len(), 2);
+    for drive in ["15</ResourceType>", "16</ResourceType>"] {
+        let disconnected = format!("{drive}<AutomaticAllocation>false</AutomaticAllocation>");
+        let source = Source::new("ova", text.replace(drive, &disconnected));
+        let source = source.disk("a.iso", 2).disk("b.iso", 1);
+        assert!(!source.vm("").boots_from_cd, "{drive}");
+    }
     let source = source.disk("b.iso", 0);
     source.reports("", &["dropped", "b.iso (the file is empty)"]);
     source.disk("a.iso", 1).refuses("", "a.iso: truncated");
