@@ -109,7 +109,18 @@ mod tests {
             (uuid, state.backup_origin(vm), before_ms, None),
             (uuid, state.backup_origin(old), now_ms, None),
             (uuid, format!("elsewhere/{}", vm.0), now_ms, None),
-            (VmUuid::derived(old), state.backup_origin(old), now_ms, None),
+            (
+                VmUuid::derived(old),
+                state.backup_origin(old),
+                now_ms,
+                Some(old),
+            ),
+            (
+                VmUuid::derived(old),
+                format!("elsewhere/{}", old.0),
+                now_ms,
+                None,
+            ),
         ] {
             let found = state.vm_of_backup(uuid, &origin, at_ms);
             assert_eq!(found.map(|it| it.id), expected, "{origin} at {at_ms}");

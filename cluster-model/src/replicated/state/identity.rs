@@ -50,11 +50,6 @@ impl VmUuid {
         }
     }
 
-    /// Whether the UUID follows from a VM's ID, so that it can be guessed.
-    pub(super) fn is_derived(self) -> bool {
-        self.in_guest() == self.with_id_only()
-    }
-
     fn with_id_only(self) -> VmUuid {
         VmUuid::derived(VmId((self.0 & ID_BITS) as u64))
     }

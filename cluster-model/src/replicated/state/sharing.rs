@@ -84,7 +84,7 @@ impl ClusterState {
     /// foreign one, so the origin must match too. IDs can repeat after a recovery, so the VM must also have existed here
     /// at the time, which a manifest records in whole seconds.
     pub fn vm_of_backup(&self, uuid: VmUuid, origin: &str, taken_at_ms: u64) -> Option<&Vm> {
-        if self.level < crate::feature_levels::CREATION_TIMES || uuid.is_derived() {
+        if self.level < crate::feature_levels::CREATION_TIMES {
             return None;
         }
         self.vm_known_as(uuid).filter(|vm| {
