@@ -28,6 +28,10 @@ pub struct MachineFile {
 }
 
 impl MachineFile {
+    pub(crate) fn nics(&self) -> &[MachineNic] {
+        &self.contents.nics
+    }
+
     /// Returns the extra startup time for loading a snapshot's memory, if any.
     pub fn loads_for(&self) -> Duration {
         /// The read rate of a slow volume.

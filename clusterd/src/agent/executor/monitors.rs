@@ -55,7 +55,7 @@ impl Executor {
             incoming,
         )?;
         let monitors = self.context.host.monitors.clone();
-        let rules = port_security::prepare(&self.context.log, &monitors, vm, &file.nics).await?;
+        let rules = port_security::prepare(&self.context.log, &monitors, vm, file.nics()).await?;
         let connection = vm.pc().filter(|pc| !pc.san.is_empty()).map(|pc| {
             let ports = vm.virtual_ports(migration.is_some());
             self.san.clone().connect(pc.san.luns.clone(), ports)
