@@ -1537,6 +1537,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/teams": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the teams, with their networks, VLANs and volumes. A caller that is limited to tags sees only those tags. */
+        get: operations["TeamList"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/teams/{tag}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Sets the networks, VLANs and volumes that a team may use. */
+        put: operations["TeamSet"];
+        post?: never;
+        /** Removes a team's lists. */
+        delete: operations["TeamDelete"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tokens": {
         parameters: {
             query?: never;
@@ -2443,6 +2478,8 @@ export interface components {
         Alert: {
             /** @description A stable name, such as `volume-silent`. */
             kind: string;
+            /** @description The first 16 objects that it concerns, such as `vm/db-1`. */
+            objects: string[];
             /**
              * Format: date-time
              * @description When the problem began. 0 if that was not recorded.
@@ -3104,6 +3141,8 @@ export interface components {
             dn: string;
             /** @description The configured groups that the user belongs to. */
             groups: string[];
+            /** @description Why even the right password is refused, such as its expiry. Empty if no reason is known. */
+            problem: string;
             /** @description Empty if the user cannot sign in. */
             role: string;
             tags: string[];
@@ -4056,6 +4095,8 @@ export interface components {
                 [key: string]: string;
             };
             name: string;
+            /** @description Applies to each of its NICs. An existing network keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            security: components["schemas"]["PortSecurity"] | null;
             /** @description The VLAN of its guests. */
             vlan: number | null;
             /**
@@ -4073,6 +4114,8 @@ export interface components {
                 [key: string]: string;
             };
             name?: string;
+            /** @description Applies to each of its NICs. An existing network keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            security?: components["schemas"]["PortSecurityInput"] | null;
             /** @description The VLAN of its guests. */
             vlan?: number | null;
             /**
@@ -4108,6 +4151,8 @@ export interface components {
             mtu: number | null;
             /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
             rate_bytes_s: number | null;
+            /** @description Applies in addition to the network's. An existing NIC keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            security: components["schemas"]["PortSecurity"] | null;
             /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
             trunks: string | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
@@ -4129,6 +4174,8 @@ export interface components {
             mtu?: number | null;
             /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
             rate_bytes_s?: number | null;
+            /** @description Applies in addition to the network's. An existing NIC keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            security?: components["schemas"]["PortSecurityInput"] | null;
             /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
             trunks?: string | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
@@ -4438,6 +4485,24 @@ export interface components {
         /** @description Reply to Admin.PlanExport. */
         PlanExportReply: {
             json: string;
+        };
+        /** @description What a guest may send and receive through a NIC. */
+        PortSecurity: {
+            /** @description If given, the guest's only source addresses, such as `10.0.0.5`, `fd00::/64` or `10.0.0.10-10.0.0.99`. */
+            addresses: string[];
+            /** @description What the guest may not send: `mac` (forged MAC addresses), `ip` (addresses that its NIC does not list), `dhcp` (server messages) or `router` (advertisements and redirects). */
+            guards: string[];
+            /** @description Stateless rules, such as `deny out tcp 10.0.0.0/8 remote-port 25`. The first match decides; other packets pass. */
+            rules: string[];
+        };
+        /** @description What a guest may send and receive through a NIC. */
+        PortSecurityInput: {
+            /** @description If given, the guest's only source addresses, such as `10.0.0.5`, `fd00::/64` or `10.0.0.10-10.0.0.99`. */
+            addresses?: string[];
+            /** @description What the guest may not send: `mac` (forged MAC addresses), `ip` (addresses that its NIC does not list), `dhcp` (server messages) or `router` (advertisements and redirects). */
+            guards?: string[];
+            /** @description Stateless rules, such as `deny out tcp 10.0.0.0/8 remote-port 25`. The first match decides; other packets pass. */
+            rules?: string[];
         };
         /** @description The limits for all VMs with one tag, whether they run or not. A resource without a limit is unlimited. */
         Quota: {
@@ -4984,6 +5049,8 @@ export interface components {
             migrations_out_max: number | null;
             /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s: number | null;
+            /** @description Whether a team without lists is denied all networks, VLANs and volumes. */
+            restrict_teams: boolean | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min: number | null;
             /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
@@ -5079,6 +5146,8 @@ export interface components {
             migrations_out_max?: number | null;
             /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s?: number | null;
+            /** @description Whether a team without lists is denied all networks, VLANs and volumes. */
+            restrict_teams?: boolean | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min?: number | null;
             /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
@@ -5223,6 +5292,37 @@ export interface components {
             password?: string;
             /** @description `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client's name. Optional if the keytab or keyring has only one. */
             user?: string;
+        };
+        /** @description Reply to Quotas.TeamList. */
+        TeamListReply: {
+            /** @description Sorted by tag. */
+            teams: components["schemas"]["TeamView"][];
+        };
+        /** @description The resources that callers who are limited to a tag may give its VMs. An empty list allows nothing. */
+        TeamLists: {
+            /** @description The names of networks. */
+            networks: string[];
+            /** @description VLANs and ranges, such as `10,20-29`. If there are any, a NIC on a network without a VLAN must select from them. */
+            vlans: string;
+            /** @description The names of volumes, for disks and backups. */
+            volumes: string[];
+        };
+        /** @description The resources that callers who are limited to a tag may give its VMs. An empty list allows nothing. */
+        TeamListsInput: {
+            /** @description The names of networks. */
+            networks?: string[];
+            /** @description VLANs and ranges, such as `10,20-29`. If there are any, a NIC on a network without a VLAN must select from them. */
+            vlans?: string;
+            /** @description The names of volumes, for disks and backups. */
+            volumes?: string[];
+        };
+        /** @description A tag that has lists, or to which an operator or admin is limited. */
+        TeamView: {
+            /** @description Unset if the team has no lists. */
+            lists: components["schemas"]["TeamLists"] | null;
+            tag: string;
+            /** @description Whether it may use any network, bridge, VLAN and volume: it has no lists, and `restrict_teams` is off. */
+            unrestricted: boolean;
         };
         /** @description Reply to Admin.TokenCreate. */
         TokenCreateReply: {
@@ -9744,6 +9844,97 @@ export interface operations {
             };
             path: {
                 schedule: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TeamList: {
+        parameters: {
+            query?: {
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TeamListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TeamSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                tag: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["TeamListsInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Done"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    TeamDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path: {
+                tag: string;
             };
             cookie?: never;
         };

@@ -65,4 +65,5 @@ export const SETTINGS: Record<Name, Setting> = {
   backup_volume: { group: "Cluster backups", title: "Volume", hint: "It receives a copy of each backup.", zero: "None" },
   hide_user_data: { group: "Access", title: "Hide user data", hint: "Viewers cannot read cloud-init data or kernel command lines." },
   trusted_proxies: { group: "Access", title: "Trusted proxies", hint: "Comma-separated addresses or subnets of reverse proxies.", zero: "None" },
+  restrict_teams: { group: "Access", title: "Restrict teams", hint: "A team without lists can use no network or volume." },
 };
