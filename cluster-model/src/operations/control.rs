@@ -9,8 +9,10 @@ use super::{
 };
 use crate::ids::{LogIndex, NodeId, NodeRole, OperationId, VolumeId};
 use crate::replicated::command::Command;
-use crate::replicated::state::{ClusterState, Desired, Liveness, Node, Snapshot, SnapshotKind, Vm};
-use crate::scheduling::fairness::{TeamSlots, Teams};
+use crate::replicated::state::{
+    ClusterState, Desired, Liveness, Node, Snapshot, SnapshotKind, Teams, Vm,
+};
+use crate::scheduling::fairness::TeamSlots;
 use crate::scheduling::fleet::Observed;
 
 /// An operation fails after this long without progress, unless it is only waiting for its turn.

@@ -109,6 +109,7 @@ pub use self::stale_records::{
     Comparison, DefinedDisk, DiskChanges, FoundSnapshots, StaleRecord, VolumeListing,
 };
 pub use self::teams::Team;
+pub(crate) use self::teams::Teams;
 pub use self::trash::{TrashOrigin, Trashed};
 pub use self::vm_spec::DEFAULT_PRIORITY;
 pub use self::vm_spec::{

@@ -1,47 +1,9 @@
-//! Shares queues and the slots of nodes between teams. In a cluster without teams, it changes no decision.
+//! Shares the slots of nodes between teams. In a cluster without teams, it changes no decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Name, NodeId};
-use crate::replicated::state::ClusterState;
-
-/// The tags that are teams.
-pub(crate) struct Teams<'s>(BTreeSet<&'s Name>);
-
-impl<'s> Teams<'s> {
-    pub(crate) fn new(state: &'s ClusterState) -> Teams<'s> {
-        Teams(state.team_tags())
-    }
-
-    /// Returns the teams that can change a VM with these tags.
-    pub(crate) fn of(&self, tags: &BTreeSet<Name>) -> BTreeSet<&'s Name> {
-        tags.iter()
-            .filter_map(|tag| self.0.get(tag).copied())
-            .collect()
-    }
-
-    /// Reorders a queue so that teams take turns, counting the turns that are `active`. Each team's items keep their
-    /// order, and the VMs of no team count as one more team.
-    pub(crate) fn take_turns<T>(
-        &self,
-        active: impl Iterator<Item = &'s BTreeSet<Name>>,
-        queue: impl Iterator<Item = (&'s BTreeSet<Name>, T)>,
-    ) -> Vec<T> {
-        let mut turns: BTreeMap<BTreeSet<&Name>, usize> = BTreeMap::new();
-        let mut next_turn = |tags: &BTreeSet<Name>| {
-            let turn = turns.entry(self.of(tags)).or_default();
-            *turn += 1;
-            *turn
-        };
-        for tags in active {
-            next_turn(tags);
-        }
-        let mut queue: Vec<(usize, T)> =
-            queue.map(|(tags, item)| (next_turn(tags), item)).collect();
-        queue.sort_by_key(|(turn, _)| *turn);
-        queue.into_iter().map(|(_, item)| item).collect()
-    }
-}
+use crate::replicated::state::{ClusterState, Teams};
 
 /// Counts the slots of each node that each team holds. A team can make its work last as long as it likes, so it
 /// never gets all of them.

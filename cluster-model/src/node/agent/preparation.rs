@@ -5,8 +5,7 @@
 
 use super::{Act, NodeView};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::{ClusterState, Disk, Key, Vm};
-use crate::scheduling::fairness::Teams;
+use crate::replicated::state::{ClusterState, Disk, Key, Teams, Vm};
 
 /// Concurrent preparations that copy an image. Each competes with guests for storage bandwidth.
 const COPIES_MAX: usize = 2;

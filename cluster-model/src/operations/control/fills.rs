@@ -3,8 +3,7 @@
 use super::{ControlPass, Next, failed};
 use crate::operations::{Ending, OPEN_MAX, Operation, OperationCommand, Task};
 use crate::replicated::rules::preparation::PreparationStatus;
-use crate::replicated::state::{ClusterState, Desired, Key, Vm};
-use crate::scheduling::fairness::Teams;
+use crate::replicated::state::{ClusterState, Desired, Key, Teams, Vm};
 use crate::text::worded;
 
 /// Fills that are open at a time. The rest of the table stays free for the operations that users start.

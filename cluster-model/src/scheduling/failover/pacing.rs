@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::feature_levels::SCHEDULER;
 use crate::ids::{Name, NodeId};
-use crate::replicated::state::{BootTimes, ClusterState, DEFAULT_PRIORITY, Readiness, Vm};
-use crate::scheduling::fairness::Teams;
+use crate::replicated::state::{BootTimes, ClusterState, DEFAULT_PRIORITY, Readiness, Teams, Vm};
 use crate::scheduling::fleet::Observed;
 
 /// A start gives up its slot after this long, so that one that waits for storage or a fence does not block the others.

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 use crate::replicated::command::Command;
-use crate::replicated::state::{ClusterState, Migration, MigrationCause, Vm};
-use crate::scheduling::fairness::Teams;
+use crate::replicated::state::{ClusterState, Migration, MigrationCause, Teams, Vm};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 
 /// Aborts those migrations to one node that keep one of the `blocked` VMs from starting there.
