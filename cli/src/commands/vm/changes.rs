@@ -29,7 +29,8 @@ pub struct Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |value: &String| {
-            if value.len() > SHOWN_MAX || value.contains(char::is_control) {
+            let is_long = value.len() > SHOWN_MAX && !self.what.starts_with("nic ");
+            if is_long || value.contains(char::is_control) {
                 format!("({} bytes)", value.len())
             } else {
                 value.clone()
@@ -196,6 +197,18 @@ mod tests {
     use proto::admin::DiskSpec;
 
     use super::*;
+
+    #[test]
+    fn a_long_nic_is_shown_in_full() {
+        let nic = "lan, rules allow tcp local-port 443".repeat(3);
+        let change = Change {
+            what: "nic 52:54:00:00:00:01".into(),
+            from: None,
+            to: Some(nic.clone()),
+            at_next_start: false,
+        };
+        assert!(change.to_string().contains(&nic));
+    }
 
     fn vm(disks: &[(&str, &str)]) -> VmView {
         let disks = disks.iter().map(|(volume, path)| DiskSpec {
