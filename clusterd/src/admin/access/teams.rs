@@ -28,7 +28,7 @@ pub(in crate::admin) fn confine_copy(
     who: &CallerIdentity,
     spec: &mut wire::VmSpec,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = crate::admin::network::security::address_warnings(spec);
     let mut tags: BTreeSet<Name> = spec.tags.iter().filter_map(|it| it.parse().ok()).collect();
     let mut max = u16::MAX;
     if let Some(scope) = who.narrowed_to() {
@@ -103,6 +103,23 @@ mod tests {
             confine_copy(&state, &who, &mut copy);
             assert_eq!(copy.scheduling.unwrap().drain.is_none(), is_restricted);
         }
+    }
+
+    #[test]
+    fn a_copy_that_lost_its_addresses_gets_a_warning() {
+        let who = CallerIdentity::Bearer(Bearer {
+            token: "t".into(),
+            user: Name::new("ann").unwrap(),
+            role: Role::Admin,
+            tags: BTreeSet::new(),
+        });
+        let spec = r#"{"nics": [{}, {"security": {"addresses": ["10.0.0.5"]}}]}"#;
+        let mut copy: wire::VmSpec = serde_json::from_str(spec).unwrap();
+        let state = ClusterState::default();
+        assert!(confine_copy(&state, &who, &mut copy).is_empty());
+        crate::admin::vm::spec::forget_identity(&mut copy);
+        let warnings = confine_copy(&state, &who, &mut copy).concat();
+        assert!(warnings.contains("--edit-nic 1,addresses="), "{warnings}");
     }
 
     #[test]

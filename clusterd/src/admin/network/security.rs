@@ -19,10 +19,12 @@ pub(in crate::admin) fn parse(
     let Some(written) = written else {
         return Ok(PortSecurity::default());
     };
+    let guards: Vec<PortGuard> = match written.guards.as_slice() {
+        [word] if word.trim().eq_ignore_ascii_case("all") => PortGuard::ALL.into(),
+        words => parse_list(field, "guards", words)?,
+    };
     Ok(PortSecurity {
-        guards: parse_list::<PortGuard>(field, "guards", &written.guards)?
-            .into_iter()
-            .collect(),
+        guards: guards.into_iter().collect(),
         addresses: parse_list(field, "addresses", &written.addresses)?,
         rules: parse_list(field, "rules", &written.rules)?,
         set_by_team: false,
@@ -35,8 +37,10 @@ fn parse_list<T: FromStr<Err = InvalidPortSecurity>>(
     texts: &[String],
 ) -> Result<Vec<T>, Status> {
     let parse = |(number, text): (usize, &String)| {
-        text.parse::<T>()
-            .map_err(|why| invalid(format!("{field}.{list}[{number}]: {why}")))
+        text.parse::<T>().map_err(|why| {
+            let shown = user_text::escape::line(text);
+            invalid(format!("{field}.{list}[{number}] (`{shown:.60}`): {why}"))
+        })
     };
     texts.iter().enumerate().map(parse).collect()
 }
@@ -91,4 +95,31 @@ pub(in crate::admin) fn accept(
     })?;
     spec.attribute_port_security(who, before);
     Ok(())
+}
+
+/// Warns of each NIC that the `ip` guard leaves without an address, as in a clone.
+pub(in crate::admin) fn address_warnings(spec: &wire::VmSpec) -> Vec<String> {
+    let is_blocked = |it: &wire::PortSecurity| {
+        it.addresses.is_empty() && it.guards.iter().any(|guard| guard == PortGuard::Ip.word())
+    };
+    spec.nics.iter().enumerate().filter(|(_, nic)| nic.security.as_ref().is_some_and(is_blocked))
+.map(|(number, _)| format!("port security blocks NIC {number} of the new VM until it lists an address; run: clusterctl vm set VM --edit-nic {number},addresses=ADDRESS")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_means_every_guard_and_an_error_quotes_its_rule() {
+        let mut written = wire::PortSecurity {
+            guards: vec!["all".into()],
+            ..Default::default()
+        };
+        let parsed = parse("security", Some(&written)).unwrap();
+        assert_eq!(parsed.guards, PortGuard::ALL.into());
+        written.rules = vec!["allow icmp".into(), "deny tcp port 22".into()];
+        let error = parse("security", Some(&written)).unwrap_err();
+        assert!(error.message().contains("`deny tcp port 22`"), "{error}");
+    }
 }
