@@ -54,7 +54,11 @@ impl Client {
             let answer =
                 answer.with_context(|| format!("{call} was not answered: {text:.2000}"))?;
             // The role is checked before any value. The refusal of a stream can overtake its message.
-            if caller.role < call.role() && !method.is_client_streaming() {
+            // A request beyond the transport's limit is refused without being decoded.
+            let is_undecoded = answer
+                .as_ref()
+                .is_err_and(|it| it.message().contains("too many fields"));
+            if caller.role < call.role() && !method.is_client_streaming() && !is_undecoded {
                 let code = answer.as_ref().err().map(Status::code);
                 ensure!(code == Some(Code::PermissionDenied), "{call}: {answer:?}");
             }
