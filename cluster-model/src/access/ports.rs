@@ -126,7 +126,7 @@ fn is_same_nic(one: &NicSpec, other: &NicSpec) -> bool {
     one.bridge == other.bridge && one.mac.eq_ignore_ascii_case(&other.mac)
 }
 
-/// Whether this is the same NIC with the same port security, whoever set that.
+/// Whether this is the same NIC with the same port security. Ignores `set_by_team`.
 fn is_unchanged(one: &NicSpec, other: &NicSpec) -> bool {
     let (a, b) = (&one.security, &other.security);
     is_same_nic(one, other)
