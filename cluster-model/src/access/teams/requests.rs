@@ -11,7 +11,8 @@ use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::{
-    ClusterState, DiskSpec, DrainStrategy, Key, MigrationCause, NicSpec, Team, VmSpec, parse_mac,
+    ClusterState, DiskSpec, DrainStrategy, Key, MigrationCause, NicSpec, Team, TrashOrigin, VmSpec,
+    parse_mac,
 };
 
 type Verdict = Result<(), TeamRefusal>;
@@ -189,6 +190,7 @@ impl Request<'_> {
     }
 
     /// `apply` refuses a duplicate address only under the same name, but two networks can share a bridge and VLAN.
+    /// A VM in the trash keeps its addresses, because it may return.
     fn check_mac(&self, nic: &NicSpec) -> Verdict {
         let Some(mac) = parse_mac(&nic.mac) else {
             return Ok(());
@@ -196,7 +198,15 @@ impl Request<'_> {
         let users = self.state.vms.with(Key::Mac(mac));
         let others = users.filter(|vm| vm.spec.tags.is_disjoint(self.scope));
         let mut nics = others.flat_map(|vm| vm.specs()).flat_map(|spec| &spec.nics);
-        if nics.any(|it| it.bridge != nic.bridge && parse_mac(&it.mac) == Some(mac)) {
+        let has_mac = |it: &NicSpec| parse_mac(&it.mac) == Some(mac);
+        let is_in_trash = self.state.deletions().any(|(_, file)| match &file.origin {
+            TrashOrigin::DeletedVm { vm, definition } if !self.state.vms.contains_key(vm) => {
+                let spec = &definition.spec;
+                spec.tags.is_disjoint(self.scope) && spec.nics.iter().any(has_mac)
+            }
+            _ => false,
+        });
+        if is_in_trash || nics.any(|it| it.bridge != nic.bridge && has_mac(it)) {
             let mac = nic.mac.clone();
             return Err(TeamRefusal::Mac { mac });
         }

@@ -245,3 +245,16 @@ fn a_vm_can_be_unlinked_on_an_unlisted_volume() {
     let (vm, to) = (site.stopped("payroll", spec_of("hr")), site.world.volume());
     check(&mut site, "hr", start(Task::MoveDisks { vm, to }), "");
 }
+
+#[test]
+fn a_vm_in_the_trash_keeps_its_mac_address_from_other_teams() {
+    for (owner, expected) in [("hr", "MAC address"), ("shop", "")] {
+        let (mut site, mut spec) = (site(), spec_of(owner));
+        site.world.settings(|it| it.trash_retention_s = 1_000);
+        spec.nics = vec![nic("front", None, "")];
+        let command = create("shop", spec.nics.clone(), Vec::new());
+        let (vm, keep_disks) = (site.stopped("old", spec), false);
+        site.world.done(Command::DeleteVm { vm, keep_disks });
+        check(&mut site, "shop", command, expected);
+    }
+}
