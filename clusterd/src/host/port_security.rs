@@ -31,6 +31,12 @@ use crate::log::Log;
 /// The time for which a flushed table stays away. Each check runs `nft` once, if any port has security.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a flush is reported, so that it reaches the leader and raises an alert.
+const FLUSH_REPORTED: Duration = Duration::from_secs(60);
+
+/// Limits each attempt to confirm the replica with a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Listing the interfaces fails if one changes meanwhile.
 const LIST_TRIES: usize = 10;
 
@@ -103,10 +109,14 @@ pub(crate) async fn prepare(
 /// Keeps the table current, and reports when it is not, until the task is dropped.
 pub(crate) async fn run(log: Log, monitors: Monitors, faults: Faults) {
     let filter = monitors.port_filter();
-    // A restarted daemon's replica may lag behind the table, and must not bring back older rules.
+    // A restarted daemon's replica may lag behind the table, and must not bring back older rules. After a recovery,
+    // the table may come from a longer log, whose index a current replica need never reach.
     loop {
         let applied = filter.known.lock().await.table.find().await;
-        if applied <= Some(log.state().applied.0) || processes(&monitors).is_empty() {
+        if applied <= Some(log.state().applied.0)
+            || processes(&monitors).is_empty()
+            || is_current(&log).await
+        {
             break;
         }
         tokio::time::sleep(INTERVAL).await;
@@ -118,7 +128,15 @@ pub(crate) async fn run(log: Log, monitors: Monitors, faults: Faults) {
     }
 }
 
-/// Returns the reason if some port security is not in force.
+/// Whether a quorum confirms that this replica has all committed entries.
+async fn is_current(log: &Log) -> bool {
+    match tokio::time::timeout(CONFIRM_TIMEOUT, log.raft.read_index()).await {
+        Ok(Ok(index)) => log.raft.wait_applied(index, CONFIRM_TIMEOUT).await.is_ok(),
+        _ => false,
+    }
+}
+
+/// Returns the reason if some port security is not in force, or recently was not.
 async fn check(log: &Log, monitors: &Monitors) -> Option<String> {
     let mut known = monitors.port_filter().known.lock().await;
     let is_needed = processes(monitors)
@@ -129,6 +147,12 @@ async fn check(log: &Log, monitors: &Monitors) -> Option<String> {
     }
     if let Err(error) = known.enforce(log, monitors, &[]).await {
         return Some(error.to_string());
+    }
+    let lost_at = known.table.lost_at;
+    if lost_at.is_some_and(|at| at.elapsed() < FLUSH_REPORTED) {
+        return Some(
+            "its rules were missing, as after a firewall reload, and were restored".into(),
+        );
     }
     let state = log.state();
     let unlabeled = known

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_model::{ClusterState, NicSpec};
 use tokio::io::AsyncWriteExt;
@@ -37,6 +37,8 @@ pub(crate) enum FilterError {
 pub(super) struct Table {
     name: String,
     pub(super) may_exist: bool,
+    /// When the loaded rules were last found to be missing or replaced.
+    pub(super) lost_at: Option<Instant>,
     /// The rules that this daemon loaded last, and their stamp.
     loaded: Option<(Ruleset, String)>,
 }
@@ -48,6 +50,7 @@ impl Table {
         Table {
             name: format!("baton_{:08x}", digest as u32),
             may_exist: false,
+            lost_at: None,
             loaded: None,
         }
     }
@@ -74,6 +77,14 @@ impl Table {
     ) -> Result<(), FilterError> {
         let found = self.stamp().await;
         self.may_exist |= found.is_some();
+        if self
+            .loaded
+            .as_ref()
+            .is_some_and(|it| found.as_ref() != Some(&it.1))
+        {
+            tracing::warn!(table = %self.name, "the port security rules are missing; restoring them");
+            self.lost_at = Some(Instant::now());
+        }
         // After a failure, a cancellation or a firewall reload, the contents are unknown.
         let intact = self
             .loaded

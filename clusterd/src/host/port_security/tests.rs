@@ -156,9 +156,11 @@ async fn send_frames() {
             }
         }
     }
+    assert_eq!(table.lost_at, None);
     sh("nft flush ruleset");
     table.update(&state, &[("bt1n0", &nics[..])]).await.unwrap();
     assert!(!passes(&guest, &peer, "ffffffffffff own 88b5 zeros"));
+    assert!(table.lost_at.is_some());
     assert_eq!(Table::of("data".as_ref()).find().await, Some(7));
 
     kernel::ignore_link_local_sources("br0").await.unwrap();

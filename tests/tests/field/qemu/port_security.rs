@@ -64,9 +64,18 @@ fn a_guest_never_sends_from_a_forged_address() -> anyhow::Result<()> {
             // The rules outlive the daemon, and its successor finds the tap without them.
             cluster.stop_daemon(&to).await?;
             tables(1).await?;
+            // After a recovery, the table's stamp can be ahead of the log.
+            let table = run("nft list tables bridge")?;
+            let stamp = r#"{ chain stamp { counter comment "999999999 0"; }; }"#;
+            let script = tempfile::NamedTempFile::new()?;
+            std::fs::write(&script, format!("{} {stamp}\n", table.trim()))?;
             run("nft flush ruleset")?;
+            run(&format!("nft -f {}", script.path().display()))?;
             let node = cluster.local.index_of(&to)?;
             cluster.local.start_node(node)?;
+            let is_replaced =
+                async || Ok((!run("nft list ruleset")?.contains("999999999 0")).then_some(()));
+            wait_until("a new stamp", is_replaced).await?;
             tables(1).await?;
             let answers = async || Ok(cluster.shell(VM, "true").await.ok());
             wait_until("the guest's console", answers).await?;
