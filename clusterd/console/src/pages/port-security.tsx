@@ -1,4 +1,5 @@
 // The dialog that edits the port security of a network or a network interface.
+import { session } from "../api/state";
 import type { Schema } from "../api/types";
 import { count, NONE } from "../lib/format";
 import { FormDialog } from "../ui/dialog";
@@ -30,12 +31,14 @@ interface Props {
   subject: string;
   operation: "NetworkSet" | "VmSet";
   security: Security | null;
+  /** The settings of an interface's network. */
+  inherited?: Security | null;
   /** Builds the command from the options `guards`, `addresses` and `rules`. */
   command: (options: Record<string, string>) => string;
   save: (security: Security) => Promise<unknown>;
 }
 
-export function PortSecurityDialog({ subject, operation, security, command, save }: Props) {
+export function PortSecurityDialog({ subject, operation, security, inherited, command, save }: Props) {
   const { values, field, update } = useForm({
     guards: security?.guards ?? [],
     addresses: security?.addresses.join(", ") ?? "",
@@ -53,6 +56,13 @@ export function PortSecurityDialog({ subject, operation, security, command, save
       onSubmit={() => save(edited)}
     >
       <p>Traffic must pass the settings of both the network and the interface. Changes apply to running VMs.</p>
+      {inherited && (
+        <p class="muted">
+          {`The network's guards: ${inherited.guards.join(", ") || "none"}. `}
+          {`Its addresses: ${inherited.addresses.join(", ") || "none listed"}. `}
+          {`Its rules: ${inherited.rules.join("; ") || "none"}.`}
+        </p>
+      )}
       {GUARDS.map(([guard, label, hint]) => (
         <CheckField
           key={guard}
@@ -64,7 +74,11 @@ export function PortSecurityDialog({ subject, operation, security, command, save
       ))}
       <TextField
         label="Allowed source addresses"
-        hint="Addresses, subnets or ranges, such as 10.0.0.10-10.0.0.99, fd00::/64."
+        hint={
+          session.value?.tags.length
+            ? "Single addresses within those of the network, separated by commas."
+            : "Addresses, subnets or ranges, such as 10.0.0.10-10.0.0.99, fd00::/64."
+        }
         {...field("addresses")}
       />
       <TextField

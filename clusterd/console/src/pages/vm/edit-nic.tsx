@@ -1,4 +1,5 @@
 // The dialogs that change a network interface in place.
+import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
 import { clusterctl } from "../../lib/command";
 import { pairs } from "../../lib/format";
@@ -12,11 +13,13 @@ import { changeSpec, NIC_NAMES, optionsOf, pcOf, type Vm, wantedSpec } from "./m
 export function NicSecurityDialog({ vm, mac }: { vm: Vm; mac: string }) {
   const { nics } = wantedSpec(vm);
   const nic = nics.find((it) => it.mac === mac);
+  const networks = useQuery("NetworkList", {}, { on: ["network."], everyMs: 0 }).data?.networks;
   return (
     <PortSecurityDialog
       subject={`${vm.name} on ${nic?.bridge ?? mac}`}
       operation="VmSet"
       security={nic?.security ?? null}
+      inherited={networks?.find(({ name }) => name === nic?.bridge)?.security ?? null}
       command={(options) => clusterctl("vm set", [vm.name], { "edit-nic": [mac, ...pairs(options)].join() })}
       save={(security) => changeSpec(vm, { nics: nics.map((it) => (it === nic ? { ...it, security } : it)) })}
     />
