@@ -201,8 +201,10 @@ impl From<Status> for CliError {
         }
         let code = code.unwrap_or(default_code(status.code())).to_owned();
         let mut message = status.message().to_owned();
-        // A message that names a command already contains advice.
-        if let Some(advice) = advice_on(&code).filter(|_| !message.contains("clusterctl")) {
+        // A message that names a command already contains advice, as does a denial with a second clause.
+        let has_advice =
+            message.contains("clusterctl") || (code == "E-DENIED" && message.contains("; "));
+        if let Some(advice) = advice_on(&code).filter(|_| !has_advice) {
             message.push_str("\n  try: ");
             message.push_str(advice);
         }

@@ -354,3 +354,9 @@ fn malformed_token_is_not_echoed() {
     let error = token_file(&folder.path().join("none")).expect_err("no file");
     assert!(error.to_string().contains("E-TOKEN"));
 }
+
+#[test]
+fn a_denial_with_advice_gets_no_more() {
+    let status = tonic::Status::permission_denied("it cannot add the tag hr; omit that tag");
+    assert!(!CliError::from(status).to_string().contains("try:"));
+}

@@ -24,7 +24,7 @@ pub enum PortRefusal {
     #[error("it cannot choose the MAC address {mac}; omit it to get a generated one")]
     Mac { mac: String },
     #[error(
-        "it may list only single addresses within those of the network, not {address}; see `clusterctl network list`, or ask an admin"
+        "it may list only single addresses within those of the network, not {address}; give the NIC one from `clusterctl network list`, or ask an admin"
     )]
     AddressNotOffered { address: String },
 }

@@ -38,10 +38,12 @@ pub enum TeamRefusal {
     )]
     Network { network: String },
     #[error(
-        "it cannot use VLAN {vlan}; choose one from `clusterctl team list`, or ask an admin to allow it"
+        "it cannot use VLAN {vlan}; choose one from `clusterctl team list` (for a clone, set it on the source first), or ask an admin to allow it"
     )]
     Vlan { vlan: u16 },
-    #[error("its NICs on {network} need a VLAN; choose one from `clusterctl team list`")]
+    #[error(
+        "its NICs on {network} need a VLAN; choose one from `clusterctl team list` (for a clone, set it on the source first)"
+    )]
     Untagged { network: String },
     #[error(
         "it cannot use the volume {volume}; choose one from `clusterctl team list`, or ask an admin to allow it"

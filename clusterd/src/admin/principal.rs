@@ -215,6 +215,14 @@ impl Principal {
         if vm.is_some_and(|vm| self.sees(vm)) {
             return allowed(self, vm);
         }
+        // Clients look a VM up with this call, which the caller may make.
+        if self.call == Call::VmList {
+            let tags = tags.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+            let message = format!(
+                "the token is limited to VMs tagged {tags}, and none of them has this name; list them: clusterctl vm list"
+            );
+            return Err(status(Code::PermissionDenied, "E-DENIED", message));
+        }
         let denied = trust::Denied {
             who: self.who.to_string(),
             call: self.call,

@@ -191,7 +191,7 @@ fn name(text: &str) -> Name {
 }
 
 /// Three nodes, a volume, and `web-1` running on the first of them.
-fn cluster() -> ClusterState {
+pub(crate) fn cluster() -> ClusterState {
     let mut state = ClusterState::default();
     let mut index = 0;
     let mut done = |state: &mut ClusterState, command: Command| -> Outcome {

@@ -6,7 +6,10 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use proto::admin::vm_spec::Boot;
-use proto::admin::{DiskBoot, NetworkListRequest, NicSpec, VmSpec, VmView};
+use proto::admin::{
+    DiskBoot, NetworkListRequest, NicSpec, SessionGetRequest, TeamListRequest, TeamView, VmSpec,
+    VmView,
+};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
@@ -159,11 +162,28 @@ pub(super) async fn hint(connection: &mut Connection, vm: &VmView) -> Option<Str
     ))
 }
 
-/// Connects a QEMU guest that has no NIC to the NAT network, if the cluster has one.
+/// Returns the caller's teams, if it is limited to tags and the cluster knows teams.
+async fn own_teams(connection: &mut Connection) -> Option<Vec<TeamView>> {
+    let session = connection.sessions.session_get(SessionGetRequest {}).await;
+    if session.ok()?.into_inner().tags.is_empty() {
+        return None;
+    }
+    let reply = connection.quotas.team_list(TeamListRequest {}).await;
+    Some(reply.ok()?.into_inner().teams)
+}
+
+fn may_use(teams: &[TeamView], network: &str) -> bool {
+    let lists = teams.iter().filter_map(|it| it.lists.as_ref());
+    teams.iter().all(|it| it.unrestricted)
+        || lists.flat_map(|it| &it.networks).any(|it| it == network)
+}
+
+/// Connects a QEMU guest that has no NIC to the NAT network, if the cluster has one that the caller may use.
 pub(super) async fn add_default_nic(connection: &mut Connection, spec: &mut VmSpec) {
     let os = pc(spec).map(DiskBoot::os).filter(|_| spec.nics.is_empty());
     if let Some(os) = os
         && let Some(bridge) = nat_network(connection).await
+        && may_use(&own_teams(connection).await.unwrap_or_default(), &bridge)
     {
         spec.nics.push(NicSpec {
             bridge,
@@ -236,5 +256,13 @@ mod tests {
             ..VmView::default()
         };
         assert_eq!(reported_address(&vm), "192.0.2.7:22".parse().ok());
+    }
+
+    #[test]
+    fn a_team_gets_a_default_nic_only_on_a_listed_network() {
+        let mut teams = [TeamView::default()];
+        assert!(may_use(&[], "nat") && !may_use(&teams, "nat"));
+        teams[0].lists.get_or_insert_default().networks = vec!["nat".into()];
+        assert!(may_use(&teams, "nat"));
     }
 }

@@ -30,6 +30,19 @@ impl ClusterState {
             None => Ok(()),
         }
     }
+
+    /// Like [`ClusterState::check_team_request`], for only the NICs of a specification.
+    pub fn check_team_nics(
+        &self,
+        who: &CallerIdentity,
+        before: Option<&VmSpec>,
+        spec: &VmSpec,
+    ) -> Result<(), TeamRefusal> {
+        match who.narrowed_to().filter(|_| self.restricts(who)) {
+            Some(scope) => Request { state: self, scope }.check_nics(before, spec),
+            None => Ok(()),
+        }
+    }
 }
 
 struct Request<'s> {
@@ -131,6 +144,17 @@ impl Request<'_> {
             }
         }
         let before = before.as_ref().map(|it| &it.spec);
+        self.check_nics(before, spec)?;
+        // A drain chooses among all volumes of its destination.
+        let moves_disks = |it: &VmSpec| it.scheduling.drain == DrainStrategy::WithStorage;
+        if moves_disks(spec) && !before.is_some_and(moves_disks) {
+            let option = "scheduling.drain to with-storage";
+            return Err(TeamRefusal::Reserved { option });
+        }
+        Ok(())
+    }
+
+    fn check_nics(&self, before: Option<&VmSpec>, spec: &VmSpec) -> Verdict {
         for nic in &spec.nics {
             let is_kept = |it: &NicSpec| {
                 it.bridge == nic.bridge && it.vlan == nic.vlan && it.trunks == nic.trunks
@@ -139,12 +163,6 @@ impl Request<'_> {
                 self.check_port(&spec.tags, nic)?;
                 self.check_mac(nic)?;
             }
-        }
-        // A drain chooses among all volumes of its destination.
-        let moves_disks = |it: &VmSpec| it.scheduling.drain == DrainStrategy::WithStorage;
-        if moves_disks(spec) && !before.is_some_and(moves_disks) {
-            let option = "scheduling.drain to with-storage";
-            return Err(TeamRefusal::Reserved { option });
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ messages! {
     NetworkSet(name, bridge, vlan) "network {name} is bridge {bridge}{vlan}"
     NetworkRemoved(name) "network {name} removed"
     NetworkInUse(vm, name)
-        "{vm} is connected to {name}, and this change would move it to another network; disconnect it first (clusterctl vm set)"
+        "{vm} is connected to {name}, so the network cannot be removed or get another bridge or VLAN; disconnect the VM first (clusterctl vm set)"
 
     // apply/recover.rs
     ClusterWasRecovered "the cluster was recovered"

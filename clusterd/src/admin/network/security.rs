@@ -8,6 +8,7 @@ use proto::admin as wire;
 use tonic::{Code, Status};
 
 use crate::admin::error::{invalid, status};
+use crate::admin::principal::refuse_team;
 
 pub(super) const NOT_ON_NAT: &str = "the NAT network has no port security; use a bridge";
 
@@ -90,6 +91,10 @@ pub(in crate::admin) fn accept(
         return Err(invalid(NOT_ON_NAT));
     }
     state.check_team_ports(who, before, spec).map_err(|why| {
+        // No other address would help on a network that the team may not use.
+        if let Err(why) = state.check_team_nics(who, before, spec) {
+            return refuse_team(who, &why);
+        }
         let message = format!("the token is limited to tags, so {why}");
         status(Code::PermissionDenied, "E-DENIED", message)
     })?;
@@ -121,5 +126,27 @@ mod tests {
         written.rules = vec!["allow icmp".into(), "deny tcp port 22".into()];
         let error = parse("security", Some(&written)).unwrap_err();
         assert!(error.message().contains("`deny tcp port 22`"), "{error}");
+    }
+
+    #[test]
+    fn a_forbidden_network_is_reported_before_its_address() {
+        let who = CallerIdentity::Bearer(cluster_model::Bearer {
+            token: "t".into(),
+            user: "ann".parse().unwrap(),
+            role: cluster_model::access::Role::Operator,
+            tags: ["shop".parse().unwrap()].into(),
+        });
+        let mut state = crate::admin::tests::cluster();
+        state.settings.restrict_teams = true;
+        let mut nic = NicSpec {
+            bridge: "br9".into(),
+            mac: "52:54:00:00:00:01".into(),
+            ..NicSpec::default()
+        };
+        nic.security.addresses.push("10.0.0.0/24".parse().unwrap());
+        let mut spec = state.vms.values().next().unwrap().spec.clone();
+        spec.nics.push(nic);
+        let error = accept(&state, &who, None, &mut spec).unwrap_err();
+        assert!(error.message().contains("bridge br9"), "{error}");
     }
 }

@@ -359,3 +359,17 @@ async fn a_repeated_deletion_passes_the_scope_check() {
     let refused = Admin::vm_stop(&rig.api, by("operator", another)).await;
     assert_eq!(code(&refused.unwrap_err()).1, "E-DENIED");
 }
+
+#[tokio::test]
+async fn a_mistyped_name_is_not_reported_as_a_forbidden_call() {
+    let rig = Rig::new().await;
+    for vm in ["typo", "payroll-db"] {
+        let request = VmListRequest {
+            name: vm.into(),
+            ..Default::default()
+        };
+        let refused = Admin::vm_list(&rig.api, by("viewer", request)).await;
+        let refused = refused.unwrap_err();
+        assert!(refused.message().contains("has this name"), "{refused}");
+    }
+}
