@@ -126,7 +126,7 @@ fn main() -> ExitCode {
     let begun = match begin(&arguments) {
         Ok(begun) => begun,
         Err(error) => {
-            eprintln!("vmm: {error:#}");
+            eprintln!("vmm: {}", host_util::error_chain::format(&*error));
             return ExitCode::FAILURE;
         }
     };
@@ -150,7 +150,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("vmm: {error:#}");
+            eprintln!("vmm: {}", host_util::error_chain::format(&*error));
             ExitCode::FAILURE
         }
     }
