@@ -27,7 +27,7 @@ mod service;
 pub mod soft_state;
 mod storage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod views;
 mod vm;
 

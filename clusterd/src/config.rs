@@ -4,7 +4,7 @@ mod cli;
 mod host_info;
 mod options;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod values;
 mod web;
 

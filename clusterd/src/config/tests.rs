@@ -12,7 +12,7 @@ fn stream_versions_match_the_monitors() {
     assert_eq!(STREAM_VERSIONS, migration_core::STREAM_VERSIONS);
 }
 
-fn load(folder: &Path, file: &str, flags: &[&str]) -> Result<Config, ConfigError> {
+pub(crate) fn load(folder: &Path, file: &str, flags: &[&str]) -> Result<Config, ConfigError> {
     let path = folder.join("clusterd.toml");
     std::fs::write(&path, file).unwrap();
     let program = folder.join("program");

@@ -94,3 +94,22 @@ fn change(
         .map_or(!now.is_empty(), |recorded| *recorded != now)
         .then_some(now)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_nftables_is_reported_once_and_then_withdrawn() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::load(directory.path(), "", &["--name", "a"]).unwrap();
+        let (mut state, me) = (crate::admin::tests::cluster(), cluster_model::FIRST_NODE);
+        state.level = SCHEDULER;
+        assert_eq!(change(&state, me, &config, false), None);
+        let report = change(&state, me, &config, true).unwrap();
+        assert!(report.contains(PortSecurity::FILTERED_BRIDGES));
+        state.scheduling.missing_bridges.insert(me, report);
+        assert_eq!(change(&state, me, &config, true), None);
+        assert_eq!(change(&state, me, &config, false), Some(BTreeSet::new()));
+    }
+}
