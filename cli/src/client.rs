@@ -32,7 +32,7 @@ pub(crate) use credentials::join_token;
 pub use credentials::{Bearer, TOKEN_BYTES_MAX, token, token_file};
 pub use error::{CliError, exit};
 pub use quorum::{QuorumChannel, ask as ask_confirmed, unconfirmed_since};
-pub(crate) use quorum::{take_warnings, warn};
+pub(crate) use quorum::{accept_unconfirmed, take_warnings, warn};
 pub(crate) use root_probe::presented_root;
 pub(crate) use sign_in::SignInClient;
 

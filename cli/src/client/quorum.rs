@@ -45,6 +45,13 @@ pub fn unconfirmed_since() -> Option<u64> {
     Some(LAST_QUORUM_MS.load(Ordering::Relaxed)).filter(|ms| *ms != ALL_CONFIRMED)
 }
 
+/// Reduces the unconfirmed replies so far to a warning, because the command's change is committed.
+pub(crate) fn accept_unconfirmed() {
+    if LAST_QUORUM_MS.swap(ALL_CONFIRMED, Ordering::Relaxed) != ALL_CONFIRMED {
+        warn("the node was without a quorum during this command; see: clusterctl status".into());
+    }
+}
+
 /// A channel that records unconfirmed replies and warnings.
 #[derive(Clone, Debug)]
 pub struct QuorumChannel(pub(super) Channel);
@@ -78,5 +85,18 @@ impl Service<http::Request<Body>> for QuorumChannel {
             }
             Ok(answer)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lapse_after_a_committed_change_is_only_a_warning() {
+        LAST_QUORUM_MS.store(1, Ordering::Relaxed);
+        accept_unconfirmed();
+        assert_eq!(unconfirmed_since(), None);
+        assert!(take_warnings().concat().contains("without a quorum"));
     }
 }

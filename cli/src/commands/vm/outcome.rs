@@ -64,5 +64,6 @@ pub(super) async fn await_start(
             "warning: {name} did not start on {preferred}; try: clusterctl migrate {name} --to {preferred}"
         );
     }
+    crate::client::accept_unconfirmed();
     Ok(exit)
 }
