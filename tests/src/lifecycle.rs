@@ -94,7 +94,7 @@ pub struct Options {
     /// Treat a command or a wait as stuck after this many seconds.
     #[arg(long, default_value_t = 90, value_name = "SECONDS")]
     patience: u64,
-    /// Print each step with its commands.
+    /// Also print the commands of each step.
     #[arg(long)]
     verbose: bool,
 }
@@ -260,6 +260,9 @@ fn step(
     log.push(title.clone());
     world.is_disturbed = false;
     world.step_began = Instant::now();
+    if !options.verbose {
+        eprintln!("{title}");
+    }
     let result = perform(world).and_then(|()| world.check_step());
     if options.verbose {
         let lines = world.cluster.client.log.borrow()[first_line..].join("\n");
