@@ -165,9 +165,22 @@ impl World {
         if !self.features.merges {
             return Ok(());
         }
-        client.eventually(|| {
+        let deleted = || -> anyhow::Result<Vec<serde_json::Value>> {
             let mut snapshots = client.list(&format!("vm snapshot list {vm} --all"))?;
             snapshots.retain(|snapshot| snapshot["deleting"] == true);
+            Ok(snapshots)
+        };
+        // See `how-to/disaster-recovery.md`: on a volume without a fence, the merge waits for the administrator.
+        let is_recovered = self
+            .model
+            .vms
+            .get(vm)
+            .is_some_and(|it| it.pending.contains(&Pending::Recovery));
+        if is_recovered && !client.eventually(deleted)?.is_empty() {
+            client.run(&format!("vm set {vm} --accept-disks"))?;
+        }
+        client.eventually(|| {
+            let snapshots = deleted()?;
             anyhow::ensure!(snapshots.is_empty(), "{vm} is merging {snapshots:?}");
             Ok(())
         })
