@@ -16,7 +16,7 @@ use super::specs::bad;
 use super::{Applied, Entry, name_taken};
 use crate::SnapshotKind;
 use crate::feature_levels::SNAPSHOT_LAYOUTS;
-use crate::feature_levels::{PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES, STORED_FACTS};
+use crate::feature_levels::{FILE_RECORDS, PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES, STORED_FACTS};
 use crate::ids::{LogIndex, Name, VmId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
@@ -56,7 +56,7 @@ impl Vm {
 
 impl ClusterState {
     /// Returns the reason, if any, why the VM cannot switch to these disks now.
-    fn keeps_its_disks(&self, vm: &Vm, others: &[Disk]) -> Option<String> {
+    pub(super) fn keeps_its_disks(&self, vm: &Vm, others: &[Disk]) -> Option<String> {
         let was_lost = self.lost_host_may_write(vm);
         let is_deleting = vm
             .snapshots
@@ -67,7 +67,15 @@ impl ClusterState {
         // Only `--accept-disks` vouches for a host that cannot be confirmed off, and it would accept the wrong list too.
         let must_correct_first =
             vm.disk_mismatch().is_some() && self.unconfirmed_host(vm).is_none();
-        if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
+        // Merges wait for the same doubt, so advice to wait for them would never help.
+        let has_merges = vm.snapshots.iter().any(|it| it.deleted);
+        if self.level >= FILE_RECORDS
+            && must_run_first
+            && has_merges
+            && let Some(doubt) = self.disk_doubt(vm)
+        {
+            Some(doubt)
+        } else if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved).into())
         } else if !self.snapshots_allow(vm, others) {
             Some(match self.level >= SNAPSHOT_LAYOUTS {

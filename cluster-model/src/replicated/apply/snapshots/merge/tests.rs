@@ -10,6 +10,7 @@ use crate::node::agent::{
 use crate::node::flow::{Answer, Failure, FailureKind, Flow, Next, Seen, Step};
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::rules::snapshots::{TRACKERS_MAX, USER_SNAPSHOTS_MAX};
+use crate::replicated::state::recovery::UnknownTokens;
 use crate::replicated::state::{Desired, MergeStage, OwnershipCause, SnapshotChange, SnapshotKind};
 use crate::safeguards::Safeguards;
 use crate::testing::{World, name};
@@ -265,6 +266,24 @@ fn offline_merge_fences_an_unclean_owner() {
         assert_eq!(host.sealing_claims.len(), claims);
         assert_eq!(host.world.vm(host.vm).ownership, before);
     }
+}
+
+#[test]
+fn a_merge_that_waits_for_the_administrator_says_so() {
+    let mut host = Host::running(3);
+    let [first, second] = ["a", "b"].map(|label| host.take(label));
+    host.stop(ReleaseReason::StoppedUndrained);
+    let (above, up_to) = (Token(100), Token(200));
+    host.world.state.vms.get_mut(&host.vm).unwrap().unheard = Some(UnknownTokens { above, up_to });
+    host.delete(second);
+    host.settle();
+    assert_eq!(host.ids(), [first, second]);
+    host.world.state.level = 5;
+    let why = host
+        .world
+        .state
+        .keeps_its_disks(host.world.vm(host.vm), &[]);
+    assert!(why.as_ref().unwrap().contains("--accept-disks"), "{why:?}");
 }
 
 #[test]
