@@ -79,9 +79,13 @@ impl LunRecord {
             .hosts
             .values()
             .all(|it| it.standing == Standing::Member);
+        // A host without a size cannot reach the LUN. As the keeper, it would block the growth until its paths return.
+        let has_size = self.sized_hosts().any(|(other, _)| *other == key);
         match (self.keeper, self.is_scanned) {
             (None, false) if is_quiet => duties.push(Duty::Keep),
-            (None, true) if self.common_capacity() > self.segments => duties.push(Duty::Keep),
+            (None, true) if has_size && self.common_capacity() > self.segments => {
+                duties.push(Duty::Keep)
+            }
             (Some(keeper), false) if keeper == key && is_quiet => duties.push(Duty::Scan),
             (Some(keeper), true) if keeper == key => duties.push(Duty::Grow),
             _ => {}
@@ -184,5 +188,32 @@ impl ClusterState {
         let known = self.volumes.get(&volume);
         let has_account = known.is_some_and(|it| it.capabilities().has_account);
         !(has_account || self.luns.contains_key(&volume)) || self.vms.get(&vm).is_some_and(is_used)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_host_that_reaches_the_lun_grows_it() {
+        let host = |capacity| LunHost {
+            node: NodeId(1),
+            standing: Standing::Member,
+            capacity,
+            pool: Default::default(),
+            grants: 0,
+            granted: Default::default(),
+            trimming: Default::default(),
+            trims: 0,
+        };
+        let record = LunRecord {
+            is_scanned: true,
+            segments: 100,
+            hosts: [(HostKey(1), host(200)), (HostKey(2), host(0))].into(),
+            ..LunRecord::default()
+        };
+        assert_eq!(record.duties(HostKey(1), true), [Duty::Keep]);
+        assert_eq!(record.duties(HostKey(2), true), []);
     }
 }
