@@ -87,7 +87,9 @@ impl ClusterState {
         let is_from_source = |record: &OwnerRecord| {
             !self.is_own(record) && arrival > Some(record.since) && arrival > vm.acquired
         };
-        let stored = stored.filter(|it| self.is_shared(volume) && !is_from_source(it));
+        let stored = stored.filter(|it| {
+            self.is_shared(volume) && !is_from_source(it) && !self.lists_foreign_files(volume, it)
+        });
         let earlier = stored.into_iter().flat_map(|record| &record.files);
         let unknown = earlier.filter(|path| self.is_unknown_file(volume, path));
         files_on(vm, volume).chain(unknown).cloned().collect()
@@ -204,7 +206,26 @@ impl ClusterState {
         !self.is_own(record) && !is_outdated
     }
 
-    /// Whether a record forbids this cluster to delete or attach a file.
+    /// Whether the files that a record lists on a volume are another cluster's.
+    ///
+    /// A VM that was restored from a backup can have the UUID of one that this cluster has acquired. Its record then
+    /// looks outdated, but lists no file that this log knows.
+    pub fn lists_foreign_files(&self, volume: VolumeId, record: &OwnerRecord) -> bool {
+        if self.is_own(record) {
+            return false;
+        }
+        // The destination may have replaced all files of a VM that was then taken back.
+        let mut disputed = self.disputed_vms();
+        let is_same_vm = record.cluster == FORGOTTEN
+            || disputed.any(|(vm, _, cluster)| vm.uuid() == record.vm && cluster == record.cluster)
+            || record
+                .files
+                .iter()
+                .any(|path| !self.is_unknown_file(volume, path));
+        self.is_foreign(record) || !is_same_vm
+    }
+
+    /// Whether a record forbids this cluster to delete or attach a file that its log knows.
     pub fn protects(&self, record: &OwnerRecord, path: &str) -> bool {
         record.files.contains(path) && self.is_foreign(record)
     }

@@ -183,3 +183,51 @@ async fn a_move_ends_only_after_the_new_owner_is_recorded() -> anyhow::Result<()
     let outcome = outcome.await;
     pair.finish(outcome)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_copy_of_a_moved_vm_keeps_its_disk() -> anyhow::Result<()> {
+    let pair = standalone_hosts().await?;
+    let [east, west] = &pair.0;
+    let outcome = async {
+        east.does(&format!("{CREATE} --no-start")).await?;
+        east.does(CLAIM).await?;
+        let (backup, _) = crate::backups::back_up(east).await?;
+        pair.send(0, "db", "--with-storage").await?;
+        let restore = format!("vm restore {backup} --from-volume vol-a --no-start");
+        east.does(&restore).await?;
+        let copy = east.vm("db").await?;
+        let uuid = copy.spec.and_then(|it| it.uuid).context("a UUID")?;
+        ensure!(west.does("-o json vm show db").await?.contains(&uuid));
+        pair.share().await?;
+        let file = &copy.disks[0].path;
+        let definition = east
+            .local
+            .nfs_root()
+            .join(format!(".baton-vms/{uuid}.json"));
+        let is_listed = async || {
+            Ok(std::fs::read_to_string(&definition)?
+                .contains(file)
+                .then_some(()))
+        };
+        wait_until("the copy's definition", is_listed).await?;
+
+        for verb in ["delete-file", "retain"] {
+            let line = format!("-y volume {verb} {SHARED} {file}");
+            west.refuses(&line, "belongs to another cluster").await?;
+        }
+        for line in ["volume files", "-y cluster recover --scan"] {
+            ensure!(!west.does(&format!("{line} {SHARED}")).await?.contains(file));
+        }
+
+        // The volume has room for only one definition with this UUID.
+        west.does(&format!("vm move-storage db --to-volume {SHARED}"))
+            .await?;
+        is_recorded(&pair, 1).await?;
+        let delete = format!("-y volume delete-file {SHARED} {file}");
+        west.refuses(&delete, "another cluster").await?;
+        west.does("-y vm delete db").await?;
+        east.does(CLAIM).await.map(drop)
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}

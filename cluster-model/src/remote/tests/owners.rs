@@ -82,6 +82,11 @@ fn a_vm_that_is_taken_back_outranks_the_destination() {
     let Scene { a, b, .. } = &mut scene;
     let record = store(a, Some(&theirs));
     assert!(!yields(a, &theirs) && yields(b, &record));
+    let replaced = OwnerRecord {
+        files: ["replaced.raw".into()].into(),
+        ..theirs
+    };
+    assert!(store(a, Some(&replaced)).files.contains("replaced.raw"));
     // The destination's next tokens must not equal the source's.
     assert!(a.state.token_last.0 > b.state.token_last.0 + 1_000);
     let Response::Status(status) = serve(a, "b", &Request::Status) else {
@@ -146,6 +151,24 @@ fn a_record_keeps_the_files_that_the_log_does_not_know() {
     let mut stored = store(&scene.a, None);
     stored.files.insert("web.s9-t3.snap".into());
     assert_eq!(store(&scene.a, Some(&stored)), stored);
+}
+
+#[test]
+fn a_restored_copy_with_the_same_uuid_keeps_its_files() {
+    let mut scene = scene();
+    let before = store(&scene.a, None);
+    let restored = OwnerRecord {
+        files: ["restored.raw".into()].into(),
+        ..before.clone()
+    };
+    stall(&mut scene);
+    let (volume, b) = (scene.b.volume(), &mut scene.b);
+    assert!(!b.state.lists_foreign_files(volume, &before));
+    assert!(b.state.lists_foreign_files(volume, &restored));
+
+    let vm = web(b).id;
+    b.state.vms.get_mut(&vm).unwrap().acquired = Some(b.state.token_last);
+    assert_eq!(store(b, Some(&restored)), store(b, None));
 }
 
 #[test]

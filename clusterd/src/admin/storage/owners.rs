@@ -40,7 +40,7 @@ impl AdminService {
     ) -> Result<BTreeMap<String, OwnerRecord>, Status> {
         let records = definitions::owners(&self.backend.broker()?, state, volume).await;
         let mut records = records.map_err(|error| unreadable(volume, &error))?;
-        records.sort_by_key(|record| state.is_foreign(record));
+        records.sort_by_key(|record| state.lists_foreign_files(volume.id, record));
         let files = records.iter().flat_map(|record| {
             let paths = record.files.iter();
             paths.map(move |path| (path.clone(), record.clone()))

@@ -155,6 +155,11 @@ impl Stored {
         disks.map(|disk| &disk.path)
     }
 
+    fn is_foreign(&self, state: &ClusterState, volume: &Volume) -> bool {
+        let record = self.owner.as_ref();
+        record.is_some_and(|it| state.lists_foreign_files(volume.id, it))
+    }
+
     fn describes(&self, vm: &Vm) -> bool {
         self.spec.uuid == Some(vm.uuid().to_string())
     }
@@ -356,7 +361,8 @@ pub(super) fn unattached(
 ) -> Vec<VolumeFile> {
     let mut unattached = Vec::new();
     for (name, vm) in existing_vms(state) {
-        let Some(definition) = stored.get(&name).filter(|it| it.superseded.is_none()) else {
+        let is_current = |it: &&Stored| it.superseded.is_none() && !it.is_foreign(state, volume);
+        let Some(definition) = stored.get(&name).filter(is_current) else {
             continue;
         };
         for path in definition.unused_files(state, volume, files) {
@@ -402,10 +408,7 @@ pub async fn listing(
     let listed = BTreeMap::from([(volume.id, files.clone())]);
     let reports = state.vms.values().filter_map(|vm| {
         let definition = stored.get(&definitions::file_name(vm.uuid()))?;
-        let is_foreign = definition
-            .owner
-            .as_ref()
-            .is_some_and(|it| state.is_foreign(it));
+        let is_foreign = definition.is_foreign(state, volume);
         let history = definition
             .clone()
             .into_snapshots()

@@ -50,7 +50,7 @@ impl AdminService {
         if disks.iter().any(is_unused) {
             let owners = self.file_owners(&state, volume).await?;
             disks.retain(|disk| match owners.get(&disk.path) {
-                Some(record) => !is_unused(disk) || !state.is_foreign(record),
+                Some(record) => !is_unused(disk) || !state.lists_foreign_files(volume.id, record),
                 // On a shared volume, an unknown file may be another cluster's.
                 None => !state.is_shared(volume.id) || state_of(disk) != FileState::Unknown,
             });
@@ -198,7 +198,11 @@ impl AdminService {
             return Err(status(Code::FailedPrecondition, "E-REMOTE", message));
         }
         // A disk without its block map would count as complete, so the map is adopted first.
-        if let Some(map) = map.filter(|_| !record.as_ref().is_some_and(|it| state.is_foreign(it))) {
+        if let Some(map) = map.filter(|_| {
+            !record
+                .as_ref()
+                .is_some_and(|it| state.lists_foreign_files(volume.id, it))
+        }) {
             let (volume, path, size_bytes) = (volume.id, map.path, map.size_bytes);
             let token = Token(map.token);
             let adopt: Command = match record.as_ref().filter(|_| state.is_shared(volume)) {
@@ -221,7 +225,7 @@ impl AdminService {
             self.propose_part(&change, "map", adopt).await?;
         }
         match record {
-            Some(record) if state.is_foreign(&record) => {
+            Some(record) if state.lists_foreign_files(volume.id, &record) => {
                 let message = format!(
                     "{path} on {} belongs to another cluster, {}; if that is permanently gone: clusterctl cluster recover --scan {0} --from {1}",
                     volume.name,

@@ -112,7 +112,7 @@ impl AdminService {
         let owners = self.file_owners(state, volume).await.unwrap_or_default();
         owners
             .get(path)
-            .is_some_and(|record| state.is_foreign(record))
+            .is_some_and(|record| state.lists_foreign_files(volume.id, record))
     }
 
     /// Lists the unused files that are images or unfinished copies, for a scan.
