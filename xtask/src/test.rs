@@ -2,6 +2,7 @@
 
 pub mod compiled;
 mod runner;
+mod space;
 pub mod transcript;
 
 use std::ffi::OsString;
@@ -151,7 +152,11 @@ fn run_with(args: &TestArgs, variables: &[(&'static str, &Path)]) -> anyhow::Res
         _ if args.no_skips || args.needs_root() => Skips::ForKvm,
         _ => Skips::Any,
     };
-    judge(outcomes.iter().map(|(_, outcome)| outcome), skips)
+    judge(outcomes.iter().map(|(_, outcome)| outcome), skips).inspect_err(|_| {
+        if let Some(shortage) = space::shortage() {
+            println!("{shortage}");
+        }
+    })
 }
 
 impl TestArgs {
