@@ -322,6 +322,9 @@ pub(crate) const PLANNED_MAINTENANCE: u32 = 5;
 /// A failback also returns the VMs that made room for the drain.
 pub(crate) const DISPLACED_FAILBACK: u32 = 5;
 
+/// A VM's address layout decides its hosts, its address width and the step of its added memory.
+pub(crate) const ADDRESS_LAYOUTS: u32 = 5;
+
 /// A heartbeat on shared storage lists its node's faults.
 pub const HEARTBEAT_FAULTS: u32 = 5;
 

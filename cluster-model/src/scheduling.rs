@@ -2,7 +2,7 @@
 //!
 //! | Layer | Modules |
 //! |---|---|
-//! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`memory`], [`rules`], [`health`] |
+//! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`address_layout`], [`memory`], [`rules`], [`health`] |
 //! | What the cluster has | [`observed`], [`demand`], [`history`], [`fleet`] |
 //! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
 //! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `shutdown`, `repair`, [`ladder`], [`balance`] |
@@ -41,4 +41,4 @@ mod tests;
 
 // `apply` depends on these modules, so they cannot change without a level.
 pub use crate::replicated::cpu;
-pub use crate::replicated::rules::{memory, qemu, requirements};
+pub use crate::replicated::rules::{address_layout, memory, qemu, requirements};

@@ -4,6 +4,7 @@
 //! heuristics in [`crate::scheduling`] only propose commands and can change freely. They may call these rules, but
 //! never the reverse, which `xtask/src/sources/replay.rs` checks.
 
+pub mod address_layout;
 pub(crate) mod affinity;
 pub(crate) mod cpu_features;
 mod disk_doubts;

@@ -117,3 +117,68 @@ fn start(program: &Path, arguments: &[String]) -> Result<Option<String>, HostErr
         Err(_) => Ok(Some(errors.join(" "))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::scheduling::address_layout::AddressLayout;
+
+    use super::*;
+    use crate::qemu_process::ComputeLayout;
+
+    #[test]
+    fn address_layout_matches_qemu() {
+        let Ok(program) = installed::default_qemu() else {
+            host_util::skip!(
+                "address_layout_matches_qemu",
+                "no QEMU; .ci/packages installs it"
+            );
+            return;
+        };
+        let (intel, amd) = ("GenuineIntel", "AuthenticAMD");
+        for (kind, vendor, boot_mib, max_mib) in [
+            ("q35", intel, 478_u64 << 10, 478_u64 << 10),
+            ("q35", intel, (478 << 10) + 1, (478 << 10) + 1),
+            ("q35", intel, 4_096, 430 << 10),
+            ("q35", intel, 4_224, 430 << 10),
+            ("q35", intel, 2_815, 4_096),
+            ("q35", intel, 2_816, 4_096),
+            ("q35", amd, 4_096, 930 << 10),
+            ("q35", amd, 4_096, 931 << 10),
+            ("pc-q35-7.0", amd, 4_096, 931 << 10),
+        ] {
+            let pc = json!({"machine_type": kind, "compute": {"max_memory_mib": max_mib}});
+            let file = json!({
+                "version": 4, "vm_id": 7, "vm_name": "web", "node_id": 2, "node_uid": 2, "token": 1,
+                "memory_mib": boot_mib, "vcpus": 1, "boot": {"disk": pc},
+            });
+            let file: MachineFile = serde_json::from_value(file).unwrap();
+            let layout = AddressLayout::new(file.boot.pc().unwrap(), boot_mib, vendor == amd);
+            let mut line = format!(
+                "-S -nodefaults -no-user-config -display none -accel tcg,tb-size=1 \
+                 -chardev socket,id=qmp,fd=0 -mon chardev=qmp,mode=control -machine {kind},memory-backend=ram \
+                 -object memory-backend-ram,id=ram,size={boot_mib}M,reserve=off"
+            );
+            for (option, value) in ComputeLayout::of(&file).boot_options() {
+                line += &format!(" {option} {value}");
+            }
+            let failure = |bits: u8, more: &str| {
+                let line = format!("{line} -cpu qemu64,vendor={vendor},phys-bits={bits}{more}");
+                let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+                start(&program, &arguments).unwrap()
+            };
+            let refused = failure(layout.phys_bits - 1, "").expect(&line);
+            assert!(refused.contains("phys-bits too low"), "{refused}");
+            assert_eq!(failure(layout.phys_bits, ""), None, "{line}");
+            if max_mib > boot_mib {
+                // QEMU places the first module itself, and so refuses a second one at the computed address.
+                let address = layout.modules_start_mib << 20;
+                let modules = format!(
+                    " -object memory-backend-ram,id=a,size=2M -device pc-dimm,id=first,memdev=a \
+                     -object memory-backend-ram,id=b,size=2M -device pc-dimm,memdev=b,addr={address}"
+                );
+                let refused = failure(layout.phys_bits, &modules).expect(&line);
+                assert!(refused.contains("conflicts with"), "{refused}");
+            }
+        }
+    }
+}

@@ -11,13 +11,12 @@
 mod tests;
 
 use super::specs::bad;
+use crate::feature_levels::ADDRESS_LAYOUTS;
 use crate::replicated::rejection::Rejection;
+use crate::replicated::rules::address_layout::{AddressLayout, BLOCK_MIB_MIN};
 use crate::replicated::rules::placement;
-use crate::replicated::state::{Additions, ClusterState, Desired, Vm, VmSpec};
+use crate::replicated::state::{Additions, ClusterState, Desired, Os, Vm, VmSpec};
 use crate::text::text;
-
-/// Linux brings memory online in blocks of at least this size.
-const MEMORY_STEP_MIB: u64 = 128;
 
 impl ClusterState {
     /// Grows `vm`, a changed copy of `known`, to the size of `wanted`. A size beyond the maximum that the VM started
@@ -43,7 +42,21 @@ impl ClusterState {
         if wanted.memory_mib > spec.memory_mib && Some(wanted.memory_mib) <= compute.max_memory_mib
         {
             let added_mib = wanted.memory_mib - spec.memory_mib;
-            let step_mib = MEMORY_STEP_MIB.max(compute.huge_page_mib.unwrap_or(0).into());
+            let mut block_mib = BLOCK_MIB_MIN;
+            if self.level >= ADDRESS_LAYOUTS && pc.os == Os::Linux {
+                let earlier_mib = known.hotplug.added.memory_mib();
+                let boot_mib = spec.memory_mib.saturating_sub(earlier_mib);
+                let layout = AddressLayout::on(self.node(owner)?, pc, boot_mib);
+                block_mib = layout.block_mib;
+                // Earlier levels accepted smaller modules.
+                if !(layout.modules_start_mib + earlier_mib).is_multiple_of(block_mib) {
+                    return bad(
+                        "memory_mib",
+                        text!(MemoryMisaligned, vm = known.name, block_mib),
+                    );
+                }
+            }
+            let step_mib = block_mib.max(compute.huge_page_mib.unwrap_or(0).into());
             if !added_mib.is_multiple_of(step_mib) {
                 return bad("memory_mib", text!(MemoryStep, added_mib, step_mib));
             }

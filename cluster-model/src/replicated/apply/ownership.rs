@@ -12,7 +12,7 @@ use crate::replicated::command::ReleaseReason;
 use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::rules::{placement, qemu};
+use crate::replicated::rules::{address_layout, placement, qemu};
 use crate::replicated::state::{
     Boot, ClusterState, Desired, MigrationState, OnEnd, Ownership, OwnershipCause, Vm,
 };
@@ -59,10 +59,12 @@ impl ClusterState {
         let settle = known.ownership.settle;
         let cpu = placement::guest_cpu_features(self, known, host);
         let owners = || placement::possible_owners(self, vm, &known.disks);
-        let cpu_extras = match placement::exact_cpu(self, known, host) {
+        let mut cpu_extras = match placement::exact_cpu(self, known, host) {
             Some(exact) => exact.extras,
             None => qemu::cpu_extras_of(known, host, owners()),
         };
+        cpu_extras.phys_bits =
+            address_layout::width_at_start(self, host, known, cpu_extras.phys_bits, owners());
         let unpinned = known.pc().filter(|pc| pc.machine_type.is_none());
         let pinned = unpinned.and_then(|_| {
             qemu::newest_common_type(owners())

@@ -8,7 +8,7 @@ use crate::feature_levels::HARDWARE_REVISIONS;
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::limits;
 use crate::replicated::rejection::Rejection;
-use crate::replicated::rules::qemu;
+use crate::replicated::rules::{address_layout, qemu};
 use crate::replicated::state::{
     ClusterState, Liveness, MaintenanceState, Node, NodeRole, PortSecurity, Vm,
 };
@@ -176,6 +176,7 @@ pub(crate) fn requirements(
     let hypervisor = move |_| {
         let starts = qemu::starts(node, vm);
         let starts = starts.and_then(|()| qemu::meets_baseline(&state.settings, node, vm));
+        let starts = starts.and_then(|()| address_layout::addresses_vm(state, node, vm));
         ("qemu", starts.map_err(cannot_run(vm, node)))
     };
     let volumes = move || {

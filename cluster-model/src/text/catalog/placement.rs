@@ -115,6 +115,10 @@ messages! {
         "its CPU lacks {flags}, which the guest uses: update the microcode there, or stop the VM and start it there"
     CpuBaselineUnmet(lacks) "it cannot provide {lacks}, which the CPU baseline needs; see: clusterctl cpu"
 
+    // rules/address_layout.rs
+    AddressesTooNarrow(bits, needed)
+        "its CPU has {bits} physical address bits, and the VM's memory needs {needed}; lower --max-memory or --memory"
+
     // rules/requirements.rs
     UnfitWitness "it is a witness, which only votes"
     UnfitJoining "it has not started yet"

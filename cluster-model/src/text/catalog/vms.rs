@@ -45,6 +45,7 @@ messages! {
 
     // apply/hot_add.rs
     MemoryStep(added_mib, step_mib) "cannot add {added_mib} MiB to a running VM; add a multiple of {step_mib} MiB"
+    MemoryMisaligned(vm, block_mib) "the memory added to {vm} so far is not a multiple of {block_mib} MiB, so Linux would ignore more; stop and start it first"
     MemorySlotsUsed(vm, slots) "{vm} has used all {slots} memory slots since its start; stop and start it to free them"
 
     // rules/placement.rs, rules/qemu.rs

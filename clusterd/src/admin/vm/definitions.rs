@@ -156,6 +156,11 @@ impl AdminService {
         if spec.boot != before.spec.boot && vm.has_guest_state() {
             self.has_qemu(&spec)?;
         }
+        if spec.memory_mib != before.spec.memory_mib
+            || spec.compute().max_memory_mib != before.spec.compute().max_memory_mib
+        {
+            self.check_address_width(&spec)?;
+        }
         if vm.desired == cluster_model::Desired::Stopped {
             state.copy_unfillable_disks(&mut disks);
         }

@@ -7,6 +7,7 @@ mod tests;
 
 use cluster_model::access::TAGS_MAX;
 use cluster_model::replicated::limits::CLOUD_INIT_BYTES_MAX;
+use cluster_model::scheduling::address_layout::addresses_spec;
 use cluster_model::{
     Boot, ClusterState, DiskSource, DiskSpec, Leftover, Liveness, NicSpec, Node, NodeId, NodeRole,
     VmSpec,
@@ -205,12 +206,20 @@ impl AdminService {
             .filter(|node| !state.lacks_kvm(node))
             .map(|node| (node, cluster_model::scheduling::qemu::offers(node, pc)));
         match offers.min_by_key(|(node, offer)| (offer.is_err(), node.facts.qemu.is_none())) {
-            Some((node, Err(why))) => Err(status(
-                Code::FailedPrecondition,
-                "E-QEMU",
-                format!("no node can run this VM; on {}: {why}", node.name),
-            )),
+            Some((node, Err(why))) => Err(no_node_runs(node, &why)),
             Some((_, Ok(_))) | None => Ok(()),
+        }
+    }
+
+    /// Refuses more memory than any node can address.
+    pub(in crate::admin) fn check_address_width(&self, spec: &VmSpec) -> Result<(), Status> {
+        let state = self.cluster_state()?;
+        let verdicts = hosts(&state)
+            .filter(|node| node.facts.qemu.is_some() && !state.lacks_kvm(node))
+            .map(|node| (node, addresses_spec(&state, node, spec)));
+        match verdicts.min_by_key(|(_, verdict)| verdict.is_err()) {
+            Some((node, Err(why))) => Err(no_node_runs(node, &why)),
+            Some((_, Ok(()))) | None => Ok(()),
         }
     }
 
@@ -269,6 +278,7 @@ impl AdminService {
         }
         self.check_cpu_flags(spec)?;
         self.has_qemu(spec)?;
+        self.check_address_width(spec)?;
         check_huge_pages(&self.state(), spec, None)?;
         self.has_bridges(spec.nics.iter())
     }
@@ -320,6 +330,11 @@ fn hosts(state: &ClusterState) -> impl Iterator<Item = &Node> {
         .nodes
         .values()
         .filter(|node| node.role != NodeRole::Witness && node.liveness != Liveness::Joining)
+}
+
+fn no_node_runs(example: &Node, why: &str) -> Status {
+    let message = format!("no node can run this VM; on {}: {why}", example.name);
+    status(Code::FailedPrecondition, "E-QEMU", message)
 }
 
 /// Returns the host files that a VM boots from.

@@ -128,6 +128,47 @@ fn impossible_additions_are_refused() {
 }
 
 #[test]
+fn additions_are_whole_linux_memory_blocks() {
+    for (vendor, boot_mib, step_mib) in [
+        ("GenuineIntel", 61 << 10, 128),
+        ("GenuineIntel", 62 << 10, 2_048),
+        ("GenuineIntel", 63 << 10, 1_024),
+        ("AuthenticAMD", 2 << 10, 128),
+        ("AuthenticAMD", 4 << 10, 2_048),
+    ] {
+        let (mut world, vm) = large_vm(vendor, boot_mib);
+        for size_mib in [boot_mib, boot_mib + step_mib] {
+            let refused = refusal(&mut world, vm, 1, size_mib + step_mib / 2);
+            assert!(
+                refused.contains(&format!("multiple of {step_mib} MiB")),
+                "{refused}"
+            );
+            world.done(resize(&world, vm, 1, size_mib + step_mib));
+        }
+    }
+}
+
+#[test]
+fn no_module_follows_a_partial_block_of_level_4() {
+    let (mut world, vm) = large_vm("GenuineIntel", 62 << 10);
+    world.state.level = 4;
+    world.done(resize(&world, vm, 1, 63 << 10));
+    world.state.level = 5;
+    assert!(refusal(&mut world, vm, 1, 65 << 10).contains("Linux would ignore"));
+}
+
+/// Starts a VM that can grow to 1 TiB.
+fn large_vm(vendor: &str, boot_mib: u64) -> (World, VmId) {
+    let mut world = world([0; 2]);
+    let facts = &mut world.state.nodes.get_mut(&N1).unwrap().facts;
+    facts.memory_mib = 128 << 10;
+    facts.cpu_vendor = vendor.into();
+    let spec = spec(boot_mib, |it| it.max_memory_mib = Some(1 << 20));
+    let vm = world.running_with("a", spec, N1);
+    (world, vm)
+}
+
+#[test]
 fn admission_control_counts_an_addition() {
     let mut world = world([0; 2]);
     let vm = world.running_with("a", spec(1_024, |_| ()), N1);

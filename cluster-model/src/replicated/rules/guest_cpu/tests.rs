@@ -6,7 +6,7 @@ use crate::cluster::cpu_report::{check_baselines, check_cpu_flags, cpu_groups};
 use crate::ids::{NodeId, VmId};
 use crate::node::cpu_inventory::CpuInventory;
 use crate::replicated::command::Command;
-use crate::replicated::rules::{placement, requirements};
+use crate::replicated::rules::{address_layout, placement, requirements};
 use crate::replicated::state::{QemuVersion, VmSpec};
 use crate::scheduling::capacity::capacity;
 use crate::testing::{World, pc, qemu};
@@ -386,6 +386,58 @@ fn host_below_baseline_is_unfit_and_alerts() {
     assert!(cpus.seen_by(world.vm(vm)).contains("md-clear"));
     assert!(may_run(&world, vm, 2).unwrap_err().contains("avx512f"));
     assert_eq!(alerts(&world), ["cpu-baseline"]);
+}
+
+fn world_of_widths(widths: [u8; 3]) -> World {
+    let facts = Cpus::load().facts("skylake");
+    World::with_qemus(&widths.map(|bits| {
+        let mut facts = facts.clone();
+        facts.hardware.cpu.phys_bits = bits;
+        Some(facts)
+    }))
+}
+
+fn growable(max_gib: u64) -> VmSpec {
+    spec(|pc| pc.compute.max_memory_mib = Some(max_gib << 10))
+}
+
+#[test]
+fn narrow_hosts_and_baselines_limit_only_the_vms_that_fit() {
+    for (level, baseline, max_gib, bits) in [
+        (5, "auto", 428, 39),
+        (5, "auto", 429, 46),
+        (5, "phys-bits=39", 429, 46),
+        (5, "phys-bits=36", 2, 39),
+        (4, "auto", 429, 39),
+    ] {
+        let mut world = world_of_widths([48, 46, 39]);
+        world.state.level = level;
+        world.settings(|it| it.cpu_baseline_intel = baseline.parse().unwrap());
+        let vm = start(&mut world, 1, growable(max_gib));
+        assert_eq!(world.vm(vm).qemu_cpu_extras.phys_bits, bits);
+        assert_eq!(migrates(&world, vm, 2), Ok(()));
+        assert_eq!(may_run(&world, vm, 3).is_ok(), bits == 39);
+        let narrow = &world.state.nodes[&NodeId(3)];
+        let defined = address_layout::addresses_spec(&world.state, narrow, &growable(max_gib));
+        assert_eq!(defined.is_ok(), bits == 39);
+    }
+}
+
+#[test]
+fn a_width_that_qemu_does_not_enforce_excludes_no_host() {
+    let mut world = world_of_widths([46, 0, 39]);
+    let vm = world.create_with("large", growable(512));
+    assert_eq!(may_run(&world, vm, 2), Ok(()));
+    assert!(may_run(&world, vm, 3).unwrap_err().contains("needs 40"));
+
+    let mut narrow = world.state.nodes[&NodeId(3)].clone();
+    let revision_1 = VmSpec {
+        memory_mib: 512 << 10,
+        ..pc(|_| ())
+    };
+    assert!(address_layout::addresses_spec(&world.state, &narrow, &revision_1).is_ok());
+    narrow.facts.qemu.as_mut().unwrap().qemu.version = QemuVersion(6, 2);
+    assert!(address_layout::addresses_vm(&world.state, &narrow, world.vm(vm)).is_ok());
 }
 
 #[test]
