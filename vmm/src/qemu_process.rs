@@ -21,6 +21,7 @@ pub(crate) mod secure_boot;
 mod seed;
 mod slots;
 mod sockets;
+mod tsc;
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -42,6 +43,7 @@ pub use self::installed::Flash;
 use self::installed::{NotInstalled, VSOCK};
 pub use self::process::Process;
 pub use self::sockets::{MigrationDialer, MigrationListener};
+pub(crate) use self::tsc::has_tsc_scaling;
 use crate::confine::child::{ConfinedChild, Launch, SOCKETS, USER_FAULTS};
 use crate::disk_server::socket_pair;
 use crate::spec::ValidatedSpec;
@@ -183,6 +185,9 @@ pub fn prepare(
     let qemu = file.qemu.as_ref().ok_or(StartError::NotNamed)?;
     for (nic, tap) in file.nics.iter().zip(taps.iter()) {
         StartError::check_mtu(nic, tap)?;
+    }
+    if qemu.kvm {
+        tsc::probe_scaling();
     }
     Starter {
         spec,

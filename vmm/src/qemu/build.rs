@@ -40,7 +40,7 @@ use crate::gate::{Gate, OnLapse};
 use crate::handles::Handles;
 use crate::nvram::{Nvram, Part, VariableFlash};
 use crate::qemu_process::secure_boot::Certificate;
-use crate::qemu_process::{Flash, PreparedQemu, PreparedTpm, StartError};
+use crate::qemu_process::{Flash, PreparedQemu, PreparedTpm, StartError, has_tsc_scaling};
 use crate::spec::{MachineImage, Measure, ValidatedSpec};
 
 /// The delay before UEFI variables are saved, because they change in bursts of hundreds of writes.
@@ -164,7 +164,7 @@ async fn build(
         dialer: Mutex::new(qemu.dialer),
         post_copy: qemu.has_user_faults,
         copies: Mutex::new(copies),
-        hot_add: HotAdd::new(file),
+        hot_add: HotAdd::new(file, has_tsc_scaling()),
         viewers: Arc::new(tokio::sync::Semaphore::new(VIEWERS_MAX)),
         guest,
         disks: served,

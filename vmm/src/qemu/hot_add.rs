@@ -6,16 +6,21 @@ use cluster_model::replicated::state::Additions;
 use host_util::lock::MutexExt;
 use migration_core::{HostError, PAGE_SIZE, Region};
 use proto::machine_file::MachineFile;
+use serde_json::{Value, json};
 
 use super::guest::QemuGuest;
 use super::hotplug::{has_child, typed};
 use crate::qemu_process::{AddedDevice, ComputeLayout};
+
+/// The property of a vCPU that holds its TSC rate, in Hz.
+const TSC_RATE: &str = "tsc-frequency";
 
 /// The vCPUs and memory of one QEMU.
 #[derive(Debug)]
 pub(super) struct HotAdd {
     layout: ComputeLayout,
     is_emulated: bool,
+    has_tsc_scaling: bool,
     /// The devices that QEMU has, in the order of [`ComputeLayout::devices`].
     plugged: Mutex<Vec<AddedDevice>>,
     /// The reason that QEMU lacks some of the record's.
@@ -24,12 +29,13 @@ pub(super) struct HotAdd {
 
 impl HotAdd {
     /// Starts with the devices of the command line.
-    pub fn new(file: &MachineFile) -> HotAdd {
+    pub fn new(file: &MachineFile, has_tsc_scaling: bool) -> HotAdd {
         let layout = ComputeLayout::of(file);
         HotAdd {
             plugged: Mutex::new(layout.devices(&file.wishes.added)),
             failure: Mutex::default(),
             is_emulated: file.qemu.as_ref().is_some_and(|qemu| !qemu.kvm),
+            has_tsc_scaling,
             layout,
         }
     }
@@ -80,8 +86,14 @@ impl HotAdd {
             if present.contains(device) {
                 continue;
             }
-            if let Err(error) = plug(guest, device).await {
-                let what = device.backend.as_ref().map_or("a vCPU", |_| "memory");
+            let (what, result) = match &device.backend {
+                Some(backend) => ("memory", plug_module(guest, device, backend).await),
+                None => (
+                    "a vCPU",
+                    plug_vcpu(guest, device, self.has_tsc_scaling).await,
+                ),
+            };
+            if let Err(error) = result {
                 failure = Some(format!("cannot add {what}: {error}"));
                 break;
             }
@@ -97,17 +109,46 @@ impl HotAdd {
     }
 }
 
-/// An earlier attempt may have done either step, even after its timeout.
-async fn plug(guest: &Arc<QemuGuest>, added: &AddedDevice) -> Result<(), HostError> {
-    if let Some((id, backend)) = &added.backend
-        && !has_child(guest, "/objects", id).await?
-    {
+/// Adds a vCPU with the TSC rate of the first one. QEMU would give it this host's rate, while a migrated guest has
+/// that of the host where it booted.
+async fn plug_vcpu(
+    guest: &Arc<QemuGuest>,
+    added: &AddedDevice,
+    has_tsc_scaling: bool,
+) -> Result<(), HostError> {
+    let vcpus = guest.call("query-cpus-fast", Value::Null).await?;
+    let first = json!({ "path": vcpus[0]["qom-path"], "property": TSC_RATE });
+    let rate = guest.call("qom-get", first).await?;
+    let mut options = typed(&added.device);
+    if has_tsc_scaling {
+        options[TSC_RATE] = rate;
+        return plug(guest, &added.id, options).await;
+    }
+    // Without scaling, all vCPUs run at the host's rate, and QEMU exits if a new one asks for another. Setting the
+    // property afterwards only records the rate, so that the next destination applies the same one to all vCPUs.
+    plug(guest, &added.id, options).await?;
+    let path = format!("/machine/peripheral/{}", added.id);
+    let recorded = json!({ "path": path, "property": TSC_RATE, "value": rate });
+    guest.call("qom-set", recorded).await.map(drop)
+}
+
+async fn plug_module(
+    guest: &Arc<QemuGuest>,
+    added: &AddedDevice,
+    (id, backend): &(String, String),
+) -> Result<(), HostError> {
+    if !has_child(guest, "/objects", id).await? {
         guest
             .call("object-add", typed(&format!("qom-type={backend}")))
             .await?;
     }
-    if !has_child(guest, "/machine/peripheral", &added.id).await? {
-        guest.call("device_add", typed(&added.device)).await?;
+    plug(guest, &added.id, typed(&added.device)).await
+}
+
+/// An earlier attempt may have succeeded, even after its timeout.
+async fn plug(guest: &Arc<QemuGuest>, id: &str, options: Value) -> Result<(), HostError> {
+    if !has_child(guest, "/machine/peripheral", id).await? {
+        guest.call("device_add", options).await?;
     }
     Ok(())
 }

@@ -2,14 +2,24 @@
 
 use std::io::{BufRead, BufReader, Write};
 
+use cluster_model::replicated::state::Additions;
 use host_util::testing::wait_until_blocking;
+use proto::machine_file::MachineFile;
 
 use super::*;
+use crate::qemu::hot_add::HotAdd;
 
 const LONG: Duration = Duration::from_secs(30);
 
 /// Creates a QEMU that never pauses. It acknowledges every command, but `stop` only if it `lies`.
 fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
+    scripted(move |asked| (lies || asked["execute"] != "stop").then(|| json!({})))
+}
+
+/// Creates a QEMU that answers each command with the result of `reply`, if there is one.
+fn scripted(
+    reply: impl Fn(&Value) -> Option<Value> + Send + 'static,
+) -> (Arc<QemuGuest>, UnixStream) {
     #[expect(clippy::zombie_processes, reason = "`Process` waits for it")]
     let child = std::process::Command::new("sleep")
         .arg("600")
@@ -21,8 +31,8 @@ fn disobedient(lies: bool) -> (Arc<QemuGuest>, UnixStream) {
         writeln!(far, r#"{{"QMP": {{"version": {{}}, "capabilities": []}}}}"#).unwrap();
         for line in BufReader::new(&far).lines().map_while(Result::ok) {
             let asked: Value = serde_json::from_str(&line).unwrap();
-            if lies || asked["execute"] != "stop" {
-                writeln!(&far, "{}", json!({ "return": {}, "id": asked["id"] })).unwrap();
+            if let Some(value) = reply(&asked) {
+                writeln!(&far, "{}", json!({ "return": value, "id": asked["id"] })).unwrap();
             }
         }
     });
@@ -130,4 +140,45 @@ fn qemu_exit_fails_the_vm_with_its_stderr() {
         "QEMU has exited: out of memory".into(),
     ));
     until(|| guest.reporter.outcome.borrow().event() == failed);
+}
+
+#[tokio::test]
+async fn added_vcpu_gets_the_tsc_rate_of_the_first() {
+    const RATE_HZ: u64 = 3_000_000_000;
+    let file = json!({
+        "version": 4, "vm_id": 7, "vm_name": "web", "node_id": 2, "node_uid": 2, "token": 1, "memory_mib": 64, "vcpus": 1,
+        "boot": {"disk": {"compute": {"max_vcpus": 2}}}, "qemu": {"program": "qemu", "kvm": true},
+    });
+    let file: MachineFile = serde_json::from_value(file).unwrap();
+    let added = Additions {
+        vcpus: 1,
+        dimms_mib: Vec::new(),
+    };
+    for has_scaling in [true, false] {
+        let (sender, commands) = std::sync::mpsc::channel::<Value>();
+        let (guest, _peer) = scripted(move |asked| {
+            sender.send(asked.clone()).ok()?;
+            Some(match asked["execute"].as_str()? {
+                "query-cpus-fast" => json!([{ "qom-path": "/first" }]),
+                "qom-get" if asked["arguments"]["path"] == "/first" => json!(RATE_HZ),
+                _ => json!({}),
+            })
+        });
+        let hot_add = HotAdd::new(&file, has_scaling);
+        hot_add.grow_to(&guest, &added).await.unwrap();
+        let rate_in = |command: &str, argument: &str| {
+            let asked = commands.try_iter().find(|it| it["execute"] == command)?;
+            asked["arguments"][argument].as_u64()
+        };
+        assert_eq!(
+            rate_in("device_add", "tsc-frequency"),
+            has_scaling.then_some(RATE_HZ)
+        );
+        assert_eq!(
+            rate_in("qom-set", "value"),
+            (!has_scaling).then_some(RATE_HZ)
+        );
+        // A destination builds the vCPU without a rate, and must describe the same hardware.
+        assert!(!hot_add.hardware().concat().contains("tsc"));
+    }
 }
