@@ -172,6 +172,29 @@ fn a_restored_copy_with_the_same_uuid_keeps_its_files() {
 }
 
 #[test]
+fn acquiring_a_forgotten_vm_takes_the_files_that_the_log_does_not_know() {
+    let mut scene = scene();
+    let backup = scene.a.state.clone();
+    stall(&mut scene);
+    let Scene { a, b, web: vm } = &mut scene;
+    a.state = backup;
+    // The destination has replaced all files.
+    let replaced = |record: OwnerRecord| OwnerRecord {
+        files: ["replaced.raw".into()].into(),
+        ..record
+    };
+    let (theirs, there) = (store(b, None), &b.state.volumes[&b.volume()]);
+    let forgotten = replaced(b.state.record_to_forget(web(b), there, &theirs).unwrap());
+    let volume = a.volume();
+    assert!(a.state.lists_foreign_files(volume, &forgotten));
+
+    a.state.vms.get_mut(vm).unwrap().acquired = Some(Token(forgotten.since.0 + 1));
+    assert!(!a.state.lists_foreign_files(volume, &forgotten));
+    assert!(store(a, Some(&forgotten)).files.contains("replaced.raw"));
+    assert!(a.state.lists_foreign_files(volume, &replaced(theirs)));
+}
+
+#[test]
 fn a_kept_file_stays_in_the_record_until_its_vm_leaves() {
     let mut scene = scene();
     let (volume, path) = (scene.a.volume(), "detached.raw".to_owned());
