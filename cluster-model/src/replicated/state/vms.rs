@@ -1,10 +1,14 @@
 //! Stores the VMs with indexes, so that a lookup does not scan up to 100,000 records.
+//!
+//! Clones share their records, and a change copies only the record that it touches.
 
 mod indexing;
 mod keys;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::iter::Map;
+use std::ops::{Deref, Index};
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -13,12 +17,18 @@ pub(crate) use self::keys::Key;
 use super::{Ownership, Vm};
 use crate::ids::{Name, NodeId, VmId};
 
+// Unlike `impl Iterator`, these keep the traits of the map's iterators, and end their borrow at their last use.
+type Values<'a> = Map<btree_map::Values<'a, VmId, Arc<Vm>>, fn(&Arc<Vm>) -> &Vm>;
+type Iter<'a> = std::iter::Zip<btree_map::Keys<'a, VmId, Arc<Vm>>, Values<'a>>;
+
 /// All VMs by ID. Serialization and comparison ignore the indexes.
 #[derive(Clone, Debug, Default)]
 pub struct Vms {
-    all: BTreeMap<VmId, Vm>,
+    all: BTreeMap<VmId, Arc<Vm>>,
+    /// The copy that [`Deref`] returns, until the next change.
+    plain: OnceLock<Arc<BTreeMap<VmId, Vm>>>,
     owned: BTreeMap<NodeId, BTreeSet<VmId>>,
-    named: BTreeMap<Name, VmId>,
+    named: Arc<BTreeMap<Name, VmId>>,
     /// The keys of every VM that is not in `borrowed`.
     index: BTreeSet<(Key, VmId)>,
     /// VMs that were borrowed mutably since the last [`Vms::reindex`]. Lookups compute their keys.
@@ -26,14 +36,43 @@ pub struct Vms {
 }
 
 impl Vms {
+    pub fn get(&self, id: &VmId) -> Option<&Vm> {
+        self.all.get(id).map(|vm| &**vm)
+    }
+
+    pub fn contains_key(&self, id: &VmId) -> bool {
+        self.all.contains_key(id)
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub fn keys(&self) -> btree_map::Keys<'_, VmId, Arc<Vm>> {
+        self.all.keys()
+    }
+
+    pub fn values(&self) -> Values<'_> {
+        let record: fn(&Arc<Vm>) -> &Vm = |vm| vm.as_ref();
+        self.all.values().map(record)
+    }
+
+    pub fn iter(&self) -> Iter<'_> {
+        self.keys().zip(self.values())
+    }
+
     pub fn insert(&mut self, id: VmId, vm: Vm) {
         self.remove(&id);
         if let Some(owner) = vm.ownership.owner {
             self.owned.entry(owner).or_default().insert(id);
         }
-        self.named.insert(vm.name.clone(), id);
+        Arc::make_mut(&mut self.named).insert(vm.name.clone(), id);
         self.index.extend(keys_of(&vm).map(|key| (key, id)));
-        self.all.insert(id, vm);
+        self.all.insert(id, Arc::new(vm));
     }
 
     pub fn remove(&mut self, id: &VmId) -> Option<Vm> {
@@ -41,21 +80,22 @@ impl Vms {
         self.borrowed.remove(id);
         let vm = self.all.remove(id)?;
         self.forget_owner(*id, vm.ownership.owner);
-        self.named.remove(&vm.name);
-        Some(vm)
+        Arc::make_mut(&mut self.named).remove(&vm.name);
+        Some(Arc::unwrap_or_clone(vm))
     }
 
     /// Borrows a VM mutably. The caller must not change its name or owner; use [`Vms::give`] for the owner.
     pub fn get_mut(&mut self, id: &VmId) -> Option<&mut Vm> {
         self.unindex(*id);
-        self.all.get_mut(id)
+        self.all.get_mut(id).map(Arc::make_mut)
     }
 
     /// Borrows all VMs, with the restrictions of [`Vms::get_mut`].
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Vm> {
+        self.plain.take();
         self.index.clear();
         self.borrowed = self.all.keys().copied().collect();
-        self.all.values_mut()
+        self.all.values_mut().map(Arc::make_mut)
     }
 
     /// Changes the VMs that [`Vms::with`] returns.
@@ -69,6 +109,7 @@ impl Vms {
     }
 
     fn unindex(&mut self, id: VmId) {
+        self.plain.take();
         if let Some(vm) = self.all.get(&id)
             && self.borrowed.insert(id)
         {
@@ -81,8 +122,9 @@ impl Vms {
     /// Indexes the VMs that may have changed. Lookups are correct without it, but slower.
     pub(crate) fn reindex(&mut self) {
         for id in std::mem::take(&mut self.borrowed) {
-            let keys = self.all.get(&id).into_iter().flat_map(keys_of);
-            self.index.extend(keys.map(|key| (key, id)));
+            if let Some(vm) = self.all.get(&id) {
+                self.index.extend(keys_of(vm).map(|key| (key, id)));
+            }
         }
     }
 
@@ -91,7 +133,7 @@ impl Vms {
         let indexed = self.index.range((key, VmId(0))..=(key, VmId(u64::MAX)));
         let mut indexed = indexed.map(|(_, id)| *id).peekable();
         let has_key = move |id: &VmId| {
-            let vm = self.all.get(id);
+            let vm = self.get(id);
             vm.is_some_and(|vm| keys_of(vm).any(|other| other == key))
         };
         let mut borrowed = self.borrowed.iter().copied().filter(has_key).peekable();
@@ -100,7 +142,7 @@ impl Vms {
             (Some(_), _) => indexed.next(),
             (None, _) => borrowed.next(),
         });
-        merged.filter_map(|id| self.all.get(&id))
+        merged.filter_map(|id| self.get(&id))
     }
 
     /// VMs that should run and have no owner, including held ones.
@@ -124,7 +166,7 @@ impl Vms {
             users.insert(*id);
             from = digest.checked_add(1);
         }
-        let users = users.iter().filter_map(|id| self.all.get(id));
+        let users = users.iter().filter_map(|id| self.get(id));
         let nics = users.flat_map(Vm::specs).flat_map(|spec| &spec.nics);
         nics.map(|nic| nic.bridge.as_str()).collect()
     }
@@ -155,7 +197,7 @@ impl Vms {
 
     /// Returns the VMs that a node owns.
     pub fn owned_by(&self, node: NodeId) -> impl Iterator<Item = &Vm> + '_ {
-        self.ids_owned_by(node).filter_map(|id| self.all.get(&id))
+        self.ids_owned_by(node).filter_map(|id| self.get(&id))
     }
 
     /// The IDs of the VMs that a node owns.
@@ -164,15 +206,26 @@ impl Vms {
     }
 
     pub fn named(&self, name: &Name) -> Option<&Vm> {
-        self.all.get(self.named.get(name)?)
+        self.get(self.named.get(name)?)
     }
 }
 
+impl Index<&VmId> for Vms {
+    type Output = Vm;
+
+    fn index(&self, id: &VmId) -> &Vm {
+        &self.all[id]
+    }
+}
+
+/// Serves programs that were written for earlier releases. It copies every record, so add a method above instead.
 impl Deref for Vms {
     type Target = BTreeMap<VmId, Vm>;
 
     fn deref(&self) -> &BTreeMap<VmId, Vm> {
-        &self.all
+        let copy = || self.iter().map(|(id, vm)| (*id, vm.clone())).collect();
+        let plain: &Arc<BTreeMap<VmId, Vm>> = self.plain.get_or_init(|| Arc::new(copy()));
+        plain.as_ref()
     }
 }
 
@@ -242,5 +295,37 @@ mod tests {
         world.state.vms.remove(&a);
         assert!(world.state.vms.named(&name("a")).is_none());
         assert_eq!(world.state.vms.owned_by(nodes[0]).count(), 0);
+    }
+
+    #[test]
+    fn an_entry_copies_only_the_record_that_it_changes() {
+        for count in [4, 40] {
+            let mut world = World::new(1, 100_000);
+            let vms = Vec::from_iter((0..count).map(|it| world.create(&format!("v{it}"), 64)));
+            let before = world.state.clone();
+            world.start(vms[0], NodeId(1));
+            world.activate(vms[0]);
+            let is_copied = |id: &&VmId| !std::ptr::eq(&before.vms[*id], &world.state.vms[*id]);
+            assert_eq!(vms.iter().filter(is_copied).count(), 1);
+            assert_eq!(before.vms[&vms[0]].ownership.owner, None);
+            assert!(world.state.vms.plain.get().is_none());
+        }
+    }
+
+    #[test]
+    fn the_released_map_follows_each_change() {
+        let mut world = World::new(1, 1_024);
+        let id = world.create("a", 64);
+        let vms = &mut world.state.vms;
+        let check = |vms: &Vms| assert!(Deref::deref(vms).iter().eq(vms.iter()));
+        check(vms);
+        vms.get_mut(&id).unwrap().spec.priority += 1;
+        check(vms);
+        vms.values_mut().for_each(|vm| vm.spec.priority += 1);
+        check(vms);
+        let vm = vms.remove(&id).unwrap();
+        check(vms);
+        vms.insert(id, vm);
+        check(vms);
     }
 }
