@@ -100,6 +100,8 @@ pub(crate) async fn run_with_san(context: AgentContext, san: San) {
         session.mark_unchanged();
         lease.mark_unchanged();
         agent.look(&now, &monitors);
+        // Their writers would have to copy them.
+        drop((now, monitors));
         tokio::select! {
             changed = state.changed() => if changed.is_err() {
                 // Without the log, no decision is safe.
@@ -132,7 +134,7 @@ struct Agent {
 impl Agent {
     fn look(&mut self, state: &Arc<ClusterState>, monitors: &Table) {
         let sight = view::sight(&self.context, state, monitors);
-        for work in self.memory.look(state, sight) {
+        for work in self.memory.look_at_changes(state, sight) {
             self.begin(work, state);
         }
         let me = self.context.me.node;

@@ -42,6 +42,7 @@
 //! has drained its I/O and the destination never ran.
 
 mod act;
+mod changes;
 mod incoming;
 mod memory;
 mod merges;
@@ -72,14 +73,15 @@ use crate::safeguards::{Safeguard, Safeguards};
 
 /// Returns the node's next actions, grouped by VM.
 pub fn decide(state: &ClusterState, view: &NodeView) -> Vec<Act> {
-    decide_under(state, view, Safeguards::ALL)
+    decide_under(state, view, Safeguards::ALL, None)
 }
 
-/// [`decide`], where a safeguard may be missing.
+/// [`decide`], where a safeguard may be missing. With `only`, it skips the other VMs, apart from their preparations.
 pub(crate) fn decide_under(
     state: &ClusterState,
     view: &NodeView,
     safeguards: Safeguards,
+    only: Option<&BTreeSet<VmId>>,
 ) -> Vec<Act> {
     let mut monitors: BTreeMap<VmId, Vec<&MonitorView>> = BTreeMap::new();
     for monitor in &view.monitors {
@@ -101,7 +103,7 @@ pub(crate) fn decide_under(
         .chain(state.owned_by(view.me).map(|vm| vm.id))
         .collect();
     let mut acts = Vec::new();
-    for &vm in &concerned {
+    for &vm in concerned.intersection(only.unwrap_or(&concerned)) {
         let monitors = monitors.get(&vm).map_or(&[][..], Vec::as_slice);
         let moves = InboundMigrations {
             incoming: incoming.get(&vm).copied(),

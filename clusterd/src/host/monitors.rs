@@ -212,7 +212,7 @@ impl Monitors {
         &self.inner.confiner
     }
 
-    /// Watches the table of this node's monitors.
+    /// Watches the table of this node's monitors. Counters and lease deadlines are current, but wake no watcher.
     pub fn table(&self) -> watch::Receiver<Table> {
         self.inner.table.subscribe()
     }

@@ -593,7 +593,7 @@ impl World {
             now_ns: clock * 1_000,
         };
         let state = daemon.state.clone();
-        for work in daemon.memory.look(&state, sight) {
+        for work in daemon.memory.look_at_changes(&state, sight) {
             self.begin_flow(node, work, state.clone());
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::changes::Changes;
 use super::merges::Merges;
 use super::{
     Act, Arrival, FlowKind, MonitorPhase, MonitorView, NodeObservation, NodeView, Side,
@@ -76,6 +77,7 @@ pub struct Memory {
     /// Consecutive failures of each VM's flows.
     failures: BTreeMap<VmId, u32>,
     merges: Merges,
+    changes: Changes,
 }
 
 impl Memory {
@@ -89,6 +91,13 @@ impl Memory {
 
     /// Returns the work to start now, and records it as in progress.
     pub fn look(&mut self, state: &ClusterState, sight: NodeObservation) -> Vec<Work> {
+        self.changes.last = None;
+        self.look_at_changes(state, sight)
+    }
+
+    /// Like [`Memory::look`], for successive states of one log. Between two entries, it decides only for the VMs whose
+    /// monitors or flows have changed.
+    pub fn look_at_changes(&mut self, state: &ClusterState, sight: NodeObservation) -> Vec<Work> {
         self.observe_monitors(state, &sight.monitors);
         let overdue = self.overdue(state, &sight);
         let cut_off = self.track_unreachable_sources(state, &sight);
@@ -115,9 +124,12 @@ impl Memory {
             cut_off,
         };
         let mut machines: BTreeMap<VmId, Vec<Act>> = BTreeMap::new();
-        for act in decide_under(state, &view, self.safeguards) {
+        let changed = self.changes.take(state.applied, &view);
+        for act in decide_under(state, &view, self.safeguards, changed.as_ref()) {
+            self.changes.active.insert(act.vm());
             machines.entry(act.vm()).or_default().push(act);
         }
+        self.changes.last = Some((state.applied, view));
         machines
             .into_iter()
             .filter_map(|(vm, acts)| self.begin(vm, acts))
@@ -204,6 +216,7 @@ impl Memory {
 
     /// Records the result of finished work.
     pub fn take_in(&mut self, ended: Ended) {
+        self.changes.active.insert(ended.vm);
         if ended.learnt.contains(&FlowObservation::MergeStepEnded) {
             return self.merges.ended(ended.vm, ended.failed);
         }

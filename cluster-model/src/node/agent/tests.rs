@@ -415,3 +415,40 @@ fn permit_needs_owner_and_current_token() {
         Err(PermitRefusal::Unknown { .. })
     ));
 }
+
+#[test]
+fn a_pass_decides_only_for_the_vms_that_changed() {
+    for count in [4, 40] {
+        let mut world = World::new(3, 100_000);
+        let vms = Vec::from_iter((0..count).map(|it| world.running(&format!("v{it}"), 64, S)));
+        let running = |&vm: &VmId| MonitorView {
+            nonce: vm.0,
+            ..monitor(vm, world.token(vm), MonitorPhase::Running)
+        };
+        let mut sight = NodeObservation {
+            me: S,
+            incarnation: Incarnation(1),
+            session_since: Some(LogIndex(6)),
+            lease_valid: true,
+            monitors: vms.iter().map(running).collect(),
+            now_ns: 0,
+        };
+        let mut memory = Memory::default();
+        let mut decided = |world: &World, sight: &NodeObservation| {
+            let works = memory.look_at_changes(&world.state, sight.clone());
+            Vec::from_iter(works.into_iter().map(|work| work.vm))
+        };
+        assert!(decided(&world, &sight).is_empty());
+        // This change bypasses the log, so that every decision yields an action.
+        for vm in world.state.vms.values_mut() {
+            vm.desired = Desired::Stopped;
+        }
+        assert!(decided(&world, &sight).is_empty());
+        sight.monitors[0].write_latency_p999_us = 1;
+        assert_eq!(decided(&world, &sight), vms[..1]);
+        sight.monitors.remove(1);
+        assert_eq!(decided(&world, &sight), vms[1..2]);
+        world.create("other", 64);
+        assert_eq!(decided(&world, &sight), vms[2..]);
+    }
+}

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use super::directory::{client, incoming_of, socket, vm_of};
 use super::monitor::CALL_TIMEOUT;
-use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors};
+use super::{KILL_TIMEOUT, Monitor, MonitorError, Monitors, Table};
 use crate::host::process;
 use crate::host::progress::Worker;
 
@@ -159,7 +159,7 @@ impl Monitors {
         }
     }
 
-    fn update_status(&self, mut status: wire::MonitorStatus, nonce: u64) -> bool {
+    fn update_status(&self, status: wire::MonitorStatus, nonce: u64) -> bool {
         if status.nonce != nonce {
             tracing::warn!(
                 vm = status.vm_id,
@@ -167,17 +167,9 @@ impl Monitors {
             );
             return false;
         }
-        self.inner.table.send_if_modified(|table| {
-            let known = table.get(&nonce);
-            if let Some(known) = known {
-                status.pid = known.pid;
-            }
-            let differs = known.is_some_and(|known| *known.status != status);
-            if differs && let Some(monitor) = Arc::make_mut(table).get_mut(&nonce) {
-                monitor.status = Arc::new(status);
-            }
-            differs
-        });
+        self.inner
+            .table
+            .send_if_modified(|table| store(table, status));
         true
     }
 
@@ -251,6 +243,28 @@ impl Monitors {
     }
 }
 
+/// Stores a status, and returns whether to wake the table's watchers. Each of them reads the whole table, so waking them
+/// for every periodic report would cost the square of the number of VMs.
+fn store(table: &mut Table, mut status: wire::MonitorStatus) -> bool {
+    let Some(monitor) = Arc::make_mut(table).get_mut(&status.nonce) else {
+        return false;
+    };
+    status.pid = monitor.pid;
+    let has_changed = without_counters(&monitor.status) != without_counters(&status);
+    monitor.status = Arc::new(status);
+    has_changed
+}
+
+fn without_counters(status: &wire::MonitorStatus) -> wire::MonitorStatus {
+    wire::MonitorStatus {
+        lease_deadline_ns: 0,
+        guest: None,
+        usage: None,
+        disk_io: Vec::new(),
+        ..status.clone()
+    }
+}
+
 /// Returns the status of a monitor that has yet to finish exiting. The agent then waits for the exit, and reports `why`.
 fn killed(mut status: wire::MonitorStatus, why: &str) -> wire::MonitorStatus {
     status.writes_unanswered = true;
@@ -259,4 +273,50 @@ fn killed(mut status: wire::MonitorStatus, why: &str) -> wire::MonitorStatus {
         status.failure = why.to_owned();
     }
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(nonce: u64, second: u64) -> wire::MonitorStatus {
+        wire::MonitorStatus {
+            nonce,
+            lease_deadline_ns: second,
+            guest: Some(wire::GuestReport {
+                steps: second,
+                ..Default::default()
+            }),
+            usage: Some(wire::Usage {
+                cpu_ns: second,
+                ..Default::default()
+            }),
+            disk_io: vec![wire::DiskIo {
+                reads: second,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn periodic_reports_cause_no_pass() {
+        let directory = tempfile::tempdir().unwrap();
+        let monitor = |nonce: u64| Monitor {
+            folder: directory.path().into(),
+            pid: 0,
+            status: Arc::new(report(nonce, 1)),
+            incoming: None,
+            client: client(directory.path()),
+        };
+        for count in [10, 100] {
+            let mut table: Table = Arc::new((0..count).map(|it| (it, monitor(it))).collect());
+            let passes = (0..count).filter(|it| store(&mut table, report(*it, 2)));
+            assert_eq!(passes.count(), 0);
+            assert_eq!(*table[&0].status, report(0, 2));
+            let mut frozen = report(0, 2);
+            frozen.set_phase(wire::Phase::Frozen);
+            assert!(store(&mut table, frozen));
+        }
+    }
 }
