@@ -331,6 +331,9 @@ pub const HEARTBEAT_FAULTS: u32 = 5;
 /// A VM that leaves a faulty host before it has run there records that host in `failed_on`.
 pub(crate) const FAILED_HOSTS: u32 = 5;
 
+/// Nodes limit their own starting monitors, so a failover places all of its VMs at once.
+pub(crate) const START_QUEUES: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

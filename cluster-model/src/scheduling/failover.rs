@@ -115,7 +115,7 @@ pub(crate) fn next(
                 &reason,
                 Why::rule("no node has a place for it yet"),
             );
-        } else if pacing.take_slot(node) {
+        } else if pacing.take_slot(vm, node) {
             commands.push(Command::StartVm {
                 vm: vm.id,
                 node,

@@ -37,6 +37,8 @@ pub(super) enum StepError {
     NotBuilding,
     #[error("the start of its monitor was interrupted")]
     BuildEnded,
+    #[error("the VM was stopped or moved while it waited to start")]
+    Withdrawn,
     #[error("no migration port is free between {first} and {last}")]
     NoPort { first: u16, last: u16 },
     #[error("this node has no address on the migration networks ({networks})")]
@@ -99,6 +101,7 @@ impl StepError {
             StepError::Command(_)
             | StepError::Read(_)
             | StepError::Tripped(_)
+            | StepError::Withdrawn
             | StepError::Undecided => FailureKind::Log,
             StepError::Broker(
                 BrokerError::NotStarted { .. }

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //!  monitor     the calls to one monitor
+//!  start_queue limits how many start at once
 //!  spawn       starts its process
 //!  table       tracks it until it exits, and stops it
 //!  condition   which ones are starting, silent or waiting for storage
@@ -36,6 +37,7 @@ mod monitor;
 mod shutdown;
 mod snapshots;
 mod spawn;
+mod start_queue;
 mod table;
 
 pub(crate) use devices::CopyTargets;
@@ -45,6 +47,7 @@ pub use monitor::{Monitor, MonitorError};
 pub(crate) use shutdown::shut_down_guests;
 pub(crate) use spawn::{HelperError, detect_qemu, missing_certificates, qemu_probe_with_cpu};
 pub use spawn::{cpu_features, migration_support, qemu_facts, qemu_probe};
+pub(crate) use start_queue::Turn;
 
 /// A monitor found at startup is killed if it does not answer within this time, because its state is unknown.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,6 +76,7 @@ struct Inner {
     taps: RwLock<()>,
     port_filter: PortFilter,
     condition: Mutex<condition::Condition>,
+    start_queue: start_queue::StartQueue,
     are_all_known: OnceLock<()>,
 }
 
@@ -108,6 +112,7 @@ impl Monitors {
                 taps: RwLock::default(),
                 port_filter: PortFilter::new(data_dir),
                 condition: Mutex::default(),
+                start_queue: start_queue::StartQueue::new(),
                 are_all_known: OnceLock::new(),
             }),
         })

@@ -1,11 +1,16 @@
 //! Delays starts that have a place: for the start order, and to limit how many VMs boot on a node at once.
+//!
+//! A failover does not wait for slots here, because each batch would then wait for its own settle time. The node claims
+//! all disks at once, and queues only the monitors.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::feature_levels::SCHEDULER;
+use crate::feature_levels::{SCHEDULER, START_QUEUES};
 use crate::ids::{Name, NodeId};
-use crate::replicated::state::{BootTimes, ClusterState, DEFAULT_PRIORITY, Readiness, Teams, Vm};
+use crate::replicated::state::{
+    BootTimes, ClusterState, DEFAULT_PRIORITY, OwnershipCause, Readiness, Teams, Vm,
+};
 use crate::scheduling::fleet::Observed;
 
 /// A start gives up its slot after this long, so that one that waits for storage or a fence does not block the others.
@@ -19,6 +24,7 @@ pub(super) struct Pacing<'s> {
     active: Vec<&'s BTreeSet<Name>>,
     starting: BTreeMap<NodeId, u32>,
     starts_max: u32,
+    has_start_queues: bool,
     observed: &'s Observed,
 }
 
@@ -74,6 +80,7 @@ impl<'s> Pacing<'s> {
             active,
             observed,
             starting,
+            has_start_queues: state.level >= START_QUEUES,
             starts_max: if state.level >= SCHEDULER {
                 state.settings.starts_max
             } else {
@@ -100,12 +107,17 @@ impl<'s> Pacing<'s> {
         earlier.map(|(_, first)| *first).next()
     }
 
-    pub(super) fn take_slot(&mut self, node: NodeId) -> bool {
+    pub(super) fn take_slot(&mut self, vm: &Vm, node: NodeId) -> bool {
         let starting = self.starting.entry(node).or_default();
         let is_failing =
             (self.observed.nodes.get(&node)).is_some_and(|it| !it.processes.unstarted.is_empty());
         let slots = if is_failing { 1 } else { self.starts_max };
-        let is_free = slots == 0 || *starting < slots;
+        let is_failover = matches!(
+            vm.ownership.cause,
+            OwnershipCause::NodeLost | OwnershipCause::NodeRebooted
+        );
+        let is_queued_by_node = is_failover && self.has_start_queues && !is_failing;
+        let is_free = is_queued_by_node || slots == 0 || *starting < slots;
         *starting += u32::from(is_free);
         is_free
     }

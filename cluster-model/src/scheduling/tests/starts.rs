@@ -268,6 +268,21 @@ fn start_slots_are_bounded_and_expire() {
 }
 
 #[test]
+fn a_failover_places_all_vms_in_one_pass() {
+    for (count, level, expected) in [(4, 5, 4), (40, 5, 40), (4, 4, 2)] {
+        let mut world = World::new(2, 100_000);
+        world.settings(|settings| settings.starts_max = 2);
+        for number in 0..count {
+            world.running(&format!("v{number}"), 64, N2);
+        }
+        world.lose(N2);
+        world.state.level = level;
+        let commands = crate::scheduling::failover::plan(&world.state, &world.observed());
+        assert_eq!(started(&commands).len(), expected);
+    }
+}
+
+#[test]
 fn slow_starts_keep_their_slots_and_a_timeout_leaves_one() {
     let mut world = World::new(1, 10_000);
     world.settings(|settings| settings.starts_max = 3);

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use cluster_model::node::flow::Answer;
 use cluster_model::replicated::level::POST_COPY;
-use cluster_model::{MigrationId, Token, VmId};
+use cluster_model::{ClusterState, Desired, MigrationId, Token, VmId};
 
 use super::{Executor, copied_disks};
 use crate::agent::step_error::StepError;
 use crate::host::monitor_config::{self, Incoming};
-use crate::host::monitors::{self, Monitor};
+use crate::host::monitors::{self, Monitor, Turn};
 use crate::host::port_security;
+use crate::log::Log;
 
 /// The time for a monitor to report its migration statistics before it is stopped.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(300);
@@ -60,6 +61,8 @@ impl Executor {
             let ports = vm.virtual_ports(migration.is_some());
             self.san.clone().connect(pc.san.luns.clone(), ports)
         });
+        let (turn, starts_max) = (Turn::of(vm), self.state.settings.starts_max);
+        let log = self.context.log.clone();
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
         self.building = Some(host_util::spawn(async move {
@@ -68,6 +71,15 @@ impl Executor {
             if let Some(connection) = connection {
                 file.set_lun_devices(connection.await?);
             }
+            // Migrations have their own limit, and their source is waiting.
+            let _slot = match migration {
+                Some(_) => None,
+                None => tokio::select! {
+                    biased;
+                    slot = monitors.start_slot(turn, starts_max) => Some(slot),
+                    () = withdrawal(&log, id, token) => return Err(StepError::Withdrawn),
+                },
+            };
             match monitors.spawn(&name, file, migration.is_some()).await {
                 Err(error) if monitors.is_to_blame(id) => Err(StepError::Overloaded(error)),
                 started => Ok(started?),
@@ -124,4 +136,15 @@ impl Executor {
                 .note(migration, |measured| measured.source = Some(progress));
         }
     }
+}
+
+/// Waits until the log no longer asks for the start of a VM under `token`.
+async fn withdrawal(log: &Log, vm: VmId, token: Token) {
+    let is_wanted = |state: &ClusterState| {
+        state.vms.get(&vm).is_some_and(|it| {
+            it.ownership.token == token && it.desired == Desired::Running && !it.leaves
+        })
+    };
+    let mut states = log.raft.state();
+    drop(states.wait_for(|state| !is_wanted(state)).await);
 }

@@ -9,6 +9,7 @@ use host_util::lock::MutexExt;
 use proto::monitor::Phase;
 
 use super::Monitors;
+use super::start_queue::{StartSlot, Turn};
 
 /// The time for which a failed start counts against this host. It outlasts the next attempt.
 const FAILURE_DURATION: Duration = Duration::from_secs(60);
@@ -25,13 +26,18 @@ pub(super) struct Condition {
 impl Monitors {
     pub(crate) fn condition(&self) -> Processes {
         let table = self.table().borrow().clone();
+        let waiting = self.inner.start_queue.waiting();
         let mut known = self.inner.condition.locked();
         known
             .unstarted
             .retain(|_, at| at.elapsed() < FAILURE_DURATION);
         let mut processes = Processes::default();
-        processes.starting = known.starting.len() as u32;
+        processes.starting = (known.starting.len() + waiting.len()) as u32;
         processes.unstarted = known.unstarted.keys().copied().collect();
+        // One failure may be that VM's fault. After more, the queued VMs may leave without each failing first.
+        if known.unstarted.len() > 1 {
+            processes.unstarted.extend(waiting);
+        }
         for (nonce, monitor) in table.iter() {
             let (vm, phase) = (monitor.vm(), monitor.status.phase());
             let is_blocked = phase == Phase::Refused
@@ -42,6 +48,15 @@ impl Monitors {
                 .extend(known.silent.contains(nonce).then_some(vm));
         }
         processes
+    }
+
+    /// Waits until a monitor may start. After a failure of this host, monitors start one at a time.
+    pub(crate) async fn start_slot(&self, turn: Turn, starts_max: u32) -> StartSlot<'_> {
+        let limit = || {
+            let is_healthy = self.inner.condition.locked().unstarted.is_empty();
+            if is_healthy { starts_max } else { 1 }
+        };
+        self.inner.start_queue.enter(turn, limit).await
     }
 
     /// Whether a VM's last start failed for lack of time or of this host's resources.
