@@ -58,9 +58,13 @@ impl Files for FileService {
         request: Request<wire::File>,
     ) -> Result<Response<wire::ListFilesReply>, Status> {
         let (volume, directory) = private(request.into_inner())?;
-        let files = self.store.list_files(&volume, &directory).await;
+        let files = self.store.list_versions(&volume, &directory).await;
         let files = files.map_err(to_status)?.into_iter();
-        let entries = files.map(|(name, size_bytes)| wire::FileEntry { name, size_bytes });
+        let entries = files.map(|(name, size_bytes, version)| wire::FileEntry {
+            name,
+            size_bytes,
+            version,
+        });
         Ok(Response::new(wire::ListFilesReply {
             entries: entries.collect(),
         }))

@@ -1,7 +1,7 @@
 //! Reads the VM definitions on volumes, and the [owner records](cluster_model::storage::owner) in them.
 //!
 //! A definition is the private file `.baton-vms/UUID.json`. Several clusters may write the files of a shared volume, so
-//! a decision that depends on the owner reads the file again.
+//! a decision that depends on the owner checks the file again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -126,12 +126,43 @@ pub(crate) async fn owners(
     state: &ClusterState,
     volume: &Volume,
 ) -> io::Result<Vec<OwnerRecord>> {
-    if !volume.records_owners() {
-        return Ok(Vec::new());
+    OwnerCache::default().owners(broker, state, volume).await
+}
+
+/// The owner records of one volume, by the name and version of their definitions.
+#[derive(Default)]
+pub(super) struct OwnerCache(BTreeMap<(String, String), Option<OwnerRecord>>);
+
+impl OwnerCache {
+    /// Returns all current records. It lists the definitions each time, and reads those that have changed.
+    pub(super) async fn owners(
+        &mut self,
+        broker: &Broker,
+        state: &ClusterState,
+        volume: &Volume,
+    ) -> io::Result<Vec<OwnerRecord>> {
+        if !volume.records_owners() {
+            return Ok(Vec::new());
+        }
+        let files = VolumeFiles::new(broker, state, volume);
+        let listed = unless_permanent(files.versions(DIRECTORY).await)?;
+        for key in self.invalidate(listed) {
+            // A file that changes after the listing is stored under its former version, and so is read again.
+            let stored = unless_permanent(read::<Owned>(&files, &key.0).await)?;
+            self.0.extend(stored.map(|it| (key, it.owner)));
+        }
+        Ok(self.0.values().flatten().cloned().collect())
     }
-    let stored = read_all::<Owned>(&VolumeFiles::new(broker, state, volume)).await;
-    let stored = unless_permanent(stored)?;
-    Ok(stored.into_values().filter_map(|it| it.owner).collect())
+
+    /// Drops the records that a listing does not confirm, and returns the definitions to read.
+    fn invalidate(&mut self, mut listed: Vec<(String, String)>) -> Vec<(String, String)> {
+        let mut known = std::mem::take(&mut self.0);
+        known.retain(|(_, version), _| !version.is_empty());
+        self.0
+            .extend(listed.iter().filter_map(|key| known.remove_entry(key)));
+        listed.retain(|key| key.0.ends_with(".json") && !self.0.contains_key(key));
+        listed
+    }
 }
 
 /// Reads a VM's owner record on each of its volumes.
@@ -244,4 +275,37 @@ pub(crate) async fn confirm_owner(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of definitions that a check reads.
+    fn reads(cache: &mut OwnerCache, listed: &[(String, String)]) -> usize {
+        let missing = cache.invalidate(listed.to_vec());
+        cache
+            .0
+            .extend(missing.iter().map(|key| (key.clone(), None)));
+        assert_eq!(cache.0.len(), listed.len());
+        missing.len()
+    }
+
+    #[test]
+    fn a_deletion_reads_only_the_definitions_that_changed() {
+        for count in [10, 100] {
+            let mut listed =
+                Vec::from_iter((0..count).map(|it| (format!("{it}.json"), "1".to_owned())));
+            let mut cache = OwnerCache::default();
+            assert_eq!(reads(&mut cache, &listed), count);
+            assert_eq!(reads(&mut cache, &listed), 0);
+            listed[0].1 = "2".into();
+            listed[1].0 = "new.json".into();
+            assert_eq!(reads(&mut cache, &listed), 2);
+            // An older broker reports no version.
+            listed[0].1.clear();
+            assert_eq!(reads(&mut cache, &listed), 1);
+            assert_eq!(reads(&mut cache, &listed), 1);
+        }
+    }
 }

@@ -10,10 +10,11 @@ use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::storage::records;
 use cluster_model::{Command, Leftover, NodeId, VolumeId};
 
+use super::Host;
+use super::definitions::OwnerCache;
 use super::file_records;
 use super::retries::Subject;
 use super::volume_files::VolumeFiles;
-use super::{Host, definitions};
 use crate::log::Log;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +37,7 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
     // The kept files whose owner has been checked.
     let mut checked: BTreeMap<String, Leftover> = BTreeMap::new();
     let mut vms = Vec::new();
+    let mut caches: BTreeMap<VolumeId, OwnerCache> = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let state = log.state();
@@ -47,6 +49,7 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
         let leader = log.raft.leader();
         let mut known = std::mem::take(&mut waiting);
         let mut owners = Owners::new();
+        caches.retain(|volume, _| state.volumes.contains_key(volume));
         checked.retain(|key, file| state.leftovers.get(key) == Some(&*file));
         for (key, file) in &state.leftovers {
             if checked.contains_key(key) {
@@ -61,7 +64,8 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
                 pause: PAUSE,
             });
             if wait.due <= now {
-                match process(&log, &host, file, &mut owners).await {
+                let cache = caches.entry(file.volume).or_default();
+                match process(&log, &host, file, &mut owners, cache).await {
                     Ok(()) if file.keep => {
                         // A recovery keeps a file whose deletion was failing.
                         host.retries.clear(&Subject::File(key.clone()));
@@ -109,12 +113,13 @@ async fn process(
     host: &Host,
     file: &Leftover,
     owners: &mut Owners,
+    cache: &mut OwnerCache,
 ) -> Result<(), DeleteError> {
     let state = log.state();
     if let Some(volume) = state.volumes.get(&file.volume)
         && !owners.contains_key(&file.volume)
     {
-        let read = definitions::owners(&host.broker, &state, volume).await;
+        let read = cache.owners(&host.broker, &state, volume).await;
         owners.insert(file.volume, read.map_err(|error| error.to_string()));
     }
     let records = match owners.get(&file.volume) {

@@ -171,6 +171,13 @@ impl VolumeFiles {
         Ok(entries.map(|it| (it.name, it.size_bytes)).collect())
     }
 
+    /// Lists the names and versions in a private directory. An empty version is unknown.
+    pub(crate) async fn versions(&self, directory: &str) -> io::Result<Vec<(String, String)>> {
+        let reply = in_time(self.client().await?.list(self.file(directory))).await?;
+        let entries = reply.entries.into_iter();
+        Ok(entries.map(|it| (it.name, it.version)).collect())
+    }
+
     /// Reads up to 8 MiB of a private file. The result is short only at the end of the file.
     pub async fn read(&self, path: &str, offset: u64, length: u32) -> io::Result<Bytes> {
         let request = wire::ReadFileRequest {

@@ -10,6 +10,7 @@ mod devices;
 mod export;
 mod fence_embedded;
 mod fence_embedded_tls;
+mod file_versions;
 mod ganesha;
 mod late_calls;
 mod relay;

@@ -55,6 +55,8 @@ pub struct Page {
     pub next: Option<ListCursor>,
 }
 
+type RawEntries = Vec<(String, Option<nfs3::fattr3>)>;
+
 type Result<T> = std::result::Result<T, NfsError>;
 
 macro_rules! procedures {
@@ -323,6 +325,21 @@ impl NfsClient {
         directory: &FileHandle,
         from: &ListCursor,
     ) -> Result<Page> {
+        let (entries, next) = self.list_raw(credential, directory, from).await?;
+        let entries = entries
+            .into_iter()
+            .map(|(name, found)| (name, found.map(Attributes::from)))
+            .collect();
+        Ok(Page { entries, next })
+    }
+
+    /// Like [`NfsClient::list`], with all attributes.
+    pub(crate) async fn list_raw(
+        &self,
+        credential: Credential,
+        directory: &FileHandle,
+        from: &ListCursor,
+    ) -> Result<(RawEntries, Option<ListCursor>)> {
         let arguments = nfs3::READDIRPLUS3args {
             dir: directory.wire(),
             cookie: from.cookie,
@@ -339,7 +356,7 @@ impl NfsClient {
                 reply.fixed::<u64>()?;
                 let name = reply.opaque(NAME_BYTES_MAX)?;
                 place.cookie = reply.fixed()?;
-                let attributes = reply.optional::<nfs3::fattr3>()?.map(Attributes::from);
+                let attributes = reply.optional::<nfs3::fattr3>()?;
                 if reply.bool()? {
                     file_handle(reply)?;
                 }
@@ -349,7 +366,7 @@ impl NfsClient {
                 }
             }
             let next = (!reply.bool()?).then_some(place);
-            Ok(Page { entries, next })
+            Ok((entries, next))
         })
         .await
     }

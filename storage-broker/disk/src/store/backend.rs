@@ -90,6 +90,14 @@ pub(super) trait Space: Sync {
 pub(super) trait PrivateFiles: Sync {
     async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>>;
 
+    /// Also returns each file's version, which is empty if it is unknown.
+    async fn list_versions(&self, directory: &PrivatePath) -> Result<Vec<(String, u64, String)>> {
+        let files = self.list_files(directory).await?.into_iter();
+        Ok(files
+            .map(|(name, size_bytes)| (name, size_bytes, String::new()))
+            .collect())
+    }
+
     async fn read_file(&self, path: &PrivatePath, offset: u64, length: u32) -> Result<Bytes>;
 
     async fn write_file(&self, path: &PrivatePath, chunks: Chunks) -> Result<()>;

@@ -103,8 +103,20 @@ impl Store {
         volume: &VolumeRef,
         directory: &PrivatePath,
     ) -> Result<Vec<(String, u64)>> {
-        let mut entries = self.open(volume).files()?.list_files(directory).await?;
-        entries.retain(|(name, _)| name != "." && name != "..");
+        let files = self.list_versions(volume, directory).await?.into_iter();
+        Ok(files
+            .map(|(name, size_bytes, _)| (name, size_bytes))
+            .collect())
+    }
+
+    /// Like [`Store::list_files`], with a version that changes when a file is written or replaced. It is empty except on NFS.
+    pub async fn list_versions(
+        &self,
+        volume: &VolumeRef,
+        directory: &PrivatePath,
+    ) -> Result<Vec<(String, u64, String)>> {
+        let mut entries = self.open(volume).files()?.list_versions(directory).await?;
+        entries.retain(|(name, ..)| name != "." && name != "..");
         entries.sort();
         Ok(entries)
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use host_util::lock::MutexExt;
+use nfs3_types::nfs3::fattr3;
 
 use super::{ConnectionPair, DiskStat, LISTED_MAX, VolumeError, VolumeRef};
 use crate::dialer::Dialer;
@@ -329,21 +330,33 @@ impl NfsVolume {
         client: &NfsClient,
         directory: &FileHandle,
     ) -> Result<Vec<(String, DiskStat)>> {
+        let files = self.list_raw(client, directory).await?.into_iter();
+        Ok(files
+            .map(|(name, found)| (name, stat(&Attributes::from(found))))
+            .collect())
+    }
+
+    /// Like [`Self::list_in`], with all attributes.
+    pub(super) async fn list_raw(
+        &self,
+        client: &NfsClient,
+        directory: &FileHandle,
+    ) -> Result<Vec<(String, fattr3)>> {
         let broker = self.broker();
         let (mut files, mut from) = (Vec::new(), Some(ListCursor::default()));
         while let Some(place) = from.filter(|_| files.len() < LISTED_MAX) {
-            let page = client
-                .list(broker, directory, &place)
+            let (entries, next) = client
+                .list_raw(broker, directory, &place)
                 .await
                 .map_err(|error| self.failed("list files", error))?;
             // Stop at an empty page, or a faulty server could keep the listing running forever.
-            from = page.next.filter(|_| !page.entries.is_empty());
-            for (name, attributes) in page.entries {
+            from = next.filter(|_| !entries.is_empty());
+            for (name, attributes) in entries {
                 let Some(attributes) = attributes else {
                     continue;
                 };
                 if attributes.uid == self.reference.broker_uid {
-                    files.push((name, stat(&attributes)));
+                    files.push((name, attributes));
                 }
             }
         }

@@ -24,13 +24,28 @@ type NfsResult<T> = std::result::Result<T, NfsError>;
 #[async_trait]
 impl PrivateFiles for NfsVolume {
     async fn list_files(&self, directory: &PrivatePath) -> Result<Vec<(String, u64)>> {
+        let files = self.list_versions(directory).await?.into_iter();
+        Ok(files
+            .map(|(name, size_bytes, _)| (name, size_bytes))
+            .collect())
+    }
+
+    async fn list_versions(&self, directory: &PrivatePath) -> Result<Vec<(String, u64, String)>> {
         let client = self.client().await?;
         let found = self.find_private(&client, &directory.parts).await;
         let Some(directory) = found.map_err(|error| self.failed("list files", error))? else {
             return Ok(Vec::new());
         };
-        let files = self.list_in(&client, &directory).await?.into_iter();
-        Ok(files.map(|(name, stat)| (name, stat.size_bytes)).collect())
+        let files = self.list_raw(&client, &directory).await?.into_iter();
+        let files = files.map(|(name, it)| {
+            // A replacement within one tick of the server's clock still has another file ID.
+            let version = format!(
+                "{}-{}-{}.{}",
+                it.fileid, it.size, it.ctime.seconds, it.ctime.nseconds
+            );
+            (name, it.size, version)
+        });
+        Ok(files.collect())
     }
 
     async fn read_file(&self, path: &PrivatePath, offset: u64, length: u32) -> Result<Bytes> {
