@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_model::{ClusterState, VolumeId};
+use cluster_model::ownership::isolation::heartbeat_volumes;
+use cluster_model::{ClusterState, NodeId, VolumeId};
 use storage_disk::dialer::reserved;
 use storage_disk::volume::VolumeAddress;
 
@@ -23,11 +24,21 @@ pub fn report(state: &ClusterState, url: &str) -> String {
         .values()
         .filter(|volume| server(&volume.url).as_ref() == Some(&host));
     let volumes: Vec<VolumeId> = volumes.map(|volume| volume.id).collect();
-    // Each broker has one connection per volume. Stopped VMs count under `None`, because they may be started.
+    // A broker has one connection to each volume, and another for heartbeats.
+    let has_heartbeats = state.settings.storage_leases && state.nodes.len() > 1;
+    let of_broker = |node: NodeId| {
+        let reached = state.volumes.values().filter(|it| it.reaches(node));
+        let heartbeats = heartbeat_volumes(state, node).filter(|_| has_heartbeats);
+        reached
+            .chain(heartbeats)
+            .filter(|it| volumes.contains(&it.id))
+            .count()
+    };
+    // Stopped VMs count under `None`, because they may be started.
     let mut by_node: BTreeMap<_, _> = state
         .nodes
         .keys()
-        .map(|node| (Some(*node), volumes.len()))
+        .map(|node| (Some(*node), of_broker(*node)))
         .collect();
     for vm in state.vms.values() {
         let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
@@ -37,7 +48,11 @@ pub fn report(state: &ClusterState, url: &str) -> String {
             Some([disk.volume, image.volume])
         });
         let files = vm.written().map(|file| file.volume).chain(cdroms);
-        let files = files.chain(backed.flatten());
+        // A slow probe of a storage lease opens a second connection to the disk.
+        let probed = vm.disks.iter().filter(|_| state.allows_storage_lease(vm));
+        let files = files
+            .chain(backed.flatten())
+            .chain(probed.map(|disk| disk.volume));
         *by_node.entry(vm.ownership.owner).or_default() +=
             files.filter(|volume| volumes.contains(volume)).count();
     }
@@ -93,6 +108,9 @@ fn advice(total: usize, busiest_node: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cluster_model::scheduling::description::Description;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -107,6 +125,20 @@ mod tests {
             let text = advice(total, busiest_node);
             assert_eq!(text.matches("WARNING").count(), warnings, "{text}");
             assert!(text.contains(setting), "{text}");
+        }
+    }
+
+    #[test]
+    fn heartbeats_and_probes_are_counted() {
+        let node = |name: &str| json!({ "name": name, "cpus": 4, "memory_mib": 4_096 });
+        let vm = json!({ "name": "web", "node": "a", "vcpus": 1, "memory_mib": 512 });
+        let cluster = json!({ "nodes": [node("a"), node("b")], "vms": [vm] });
+        let description: Description = serde_json::from_value(cluster).unwrap();
+        let (mut state, _) = description.to_cluster().unwrap();
+        for (storage_leases, expected) in [(false, "up to 3 "), (true, "up to 6 ")] {
+            state.settings.storage_leases = storage_leases;
+            let text = report(&state, &state.volumes.values().next().unwrap().url);
+            assert!(text.contains(expected), "{text}");
         }
     }
 }
