@@ -226,14 +226,17 @@ async fn changed_pieces(
     budget: u64,
 ) -> Result<Pieces, Status> {
     let (began, mut bytes, mut pieces) = (Instant::now(), 0, Vec::new());
-    while bytes < budget && began.elapsed() < WORK_BUDGET {
-        let found = since.next_written(offset, PIECE_BYTES, disk_bytes).await;
-        let Some((at, length)) = found.map_err(failed)? else {
-            return Ok((pieces, disk_bytes));
-        };
-        offset = at + u64::from(length);
-        bytes += u64::from(length);
-        pieces.push((at, length));
+    while offset < disk_bytes && bytes < budget && began.elapsed() < WORK_BUDGET {
+        let found = since.written_ranges(offset, PIECE_BYTES, disk_bytes).await;
+        let (ranges, next) = found.map_err(failed)?;
+        for (at, length) in ranges {
+            if bytes >= budget {
+                return Ok((pieces, at));
+            }
+            bytes += u64::from(length);
+            pieces.push((at, length));
+        }
+        offset = next;
     }
     Ok((pieces, offset))
 }
@@ -416,7 +419,10 @@ pub(crate) async fn merge(
         match stopped {
             Some(error) if merge.remaining_bytes() == before => {
                 if error.code() == Code::ResourceExhausted {
-                    merge.discard_duplicates().await.map_err(failed)?;
+                    // A large table takes several calls, each of which must report that the volume is full.
+                    let discard = merge.discard_duplicates();
+                    let discarded = tokio::time::timeout(STORAGE_TIMEOUT / 2, discard).await;
+                    discarded.unwrap_or(Ok(())).map_err(failed)?;
                 }
                 Err(error)
             }

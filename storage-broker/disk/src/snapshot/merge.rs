@@ -127,12 +127,17 @@ impl Merge {
     }
 
     /// Makes room on a full volume that can punch holes: discards the source's blocks that the target has too.
+    ///
+    /// May be cancelled. Nothing stores a position, so each call starts at a random part of the table.
     pub async fn discard_duplicates(&self) -> Result<(), ViewError> {
         let source = &self.source;
         if !source.file.can_discard() {
             return Ok(());
         }
-        for first in (0..self.remaining).step_by(SEARCH_ENTRIES_MAX as usize) {
+        let parts = self.remaining.div_ceil(SEARCH_ENTRIES_MAX);
+        let start = u64::from(rand::random::<u32>());
+        for part in start..start + parts {
+            let first = part % parts * SEARCH_ENTRIES_MAX;
             let (duplicates, _) = self.compare(first..first + SEARCH_ENTRIES_MAX).await?;
             if !duplicates.is_empty() {
                 self.target.file.flush().await?;

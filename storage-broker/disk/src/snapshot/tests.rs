@@ -2,6 +2,7 @@
 
 mod backed;
 mod commits;
+mod requests;
 mod storage;
 
 use std::str::FromStr;

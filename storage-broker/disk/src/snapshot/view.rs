@@ -171,13 +171,11 @@ impl SnapshotView {
         }
     }
 
-    /// Reads the entries of `count` blocks from each layer, the snapshot's own first.
+    /// Returns the entries of `count` blocks from each layer, the snapshot's own first. The reads need no order, because
+    /// [`SnapshotView::read`] accepts data only if no layer changed while it was read.
     async fn entries(&self, first: u64, count: u64) -> Result<Vec<Vec<Entry>>, ViewError> {
-        let mut all = Vec::with_capacity(self.layers.len());
-        for layer in &self.layers {
-            all.push(layer.entries(first, count).await?);
-        }
-        Ok(all)
+        let layers = self.layers.iter();
+        try_join_all(layers.map(|layer| layer.entries(first, count))).await
     }
 
     /// Returns the blocks of a range that were written since the snapshot, in order.
@@ -283,29 +281,48 @@ impl SnapshotView {
         Ok(content.freeze())
     }
 
-    /// Returns the next range at or after `offset` that was written since the snapshot, up to `max_bytes` long, or
-    /// `None` at the end. `now_bytes` is the disk's current size; any growth counts as written.
+    /// Searches the next part of the disk for ranges that were written since the snapshot, each up to `max_bytes` long.
+    /// Returns their offsets and lengths, and the offset at which to continue. `now_bytes` is the disk's current size; any
+    /// growth counts as written.
+    pub async fn written_ranges(
+        &self,
+        offset: u64,
+        max_bytes: u32,
+        now_bytes: u64,
+    ) -> Result<(Vec<(u64, u32)>, u64), ViewError> {
+        if offset >= self.disk_bytes {
+            let grown = now_bytes.saturating_sub(offset).min(max_bytes.into());
+            let range = (grown > 0).then_some((offset, grown as u32));
+            return Ok((Vec::from_iter(range), offset + grown));
+        }
+        let (mut written, end) = self.search(offset / BLOCK_BYTES, false).await?;
+        written.retain(|block| block * BLOCK_BYTES >= offset);
+        let mut ranges = Vec::new();
+        for run in written.chunk_by(|one, next| one + 1 == *next) {
+            let start = run[0] * BLOCK_BYTES;
+            let stop = self.disk_bytes.min(start + run.len() as u64 * BLOCK_BYTES);
+            for at in (start..stop).step_by(max_bytes.max(1) as usize) {
+                ranges.push((at, (stop - at).min(max_bytes.into()) as u32));
+            }
+        }
+        Ok((ranges, (end * BLOCK_BYTES).min(self.disk_bytes)))
+    }
+
+    /// Returns the first of the [`SnapshotView::written_ranges`], however long the search takes, or `None` at the end.
+    #[doc(hidden)]
     pub async fn next_written(
         &self,
         mut offset: u64,
         max_bytes: u32,
         now_bytes: u64,
     ) -> Result<Option<(u64, u32)>, ViewError> {
-        while offset < self.disk_bytes {
-            let (written, end) = self.search(offset / BLOCK_BYTES, false).await?;
-            let mut written = written.into_iter().filter(|at| at * BLOCK_BYTES >= offset);
-            if let Some(first) = written.next() {
-                let follow = written.zip(first + 1..).take_while(|(at, next)| at == next);
-                let blocks = 1 + follow.count() as u64;
-                let begins = first * BLOCK_BYTES;
-                let length = (blocks * BLOCK_BYTES).min(max_bytes.into());
-                let length = length.min(self.disk_bytes - begins);
-                return Ok(Some((begins, length as u32)));
+        loop {
+            let (ranges, next) = self.written_ranges(offset, max_bytes, now_bytes).await?;
+            if !ranges.is_empty() || next == offset {
+                return Ok(ranges.first().copied());
             }
-            offset = (end * BLOCK_BYTES).min(self.disk_bytes);
+            offset = next;
         }
-        let grown = now_bytes.saturating_sub(offset).min(max_bytes.into());
-        Ok((grown > 0).then_some((offset, grown as u32)))
     }
 
     /// Zeroes the next data from `offset` on in the part of the disk that was added after the snapshot. Returns the offset at
