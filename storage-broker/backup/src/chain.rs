@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::manifest::is_plain;
 use crate::qcow2::{Checksum, Cluster, Frame, L2_ENTRIES, LayerReader};
@@ -100,12 +100,20 @@ impl<'d> Chain<'d> {
     /// # Errors
     /// If a table is beyond the end of its file, or a file was compressed with zlib.
     pub async fn check_tables(&self) -> Result<(), BackupError> {
-        for layer in &self.layers {
-            for index in 0..self.size_bytes.div_ceil(BLOCK_BYTES * L2_ENTRIES) {
-                layer.reader.table(self.directory, index).await?;
-            }
+        for index in 0..self.size_bytes.div_ceil(BLOCK_BYTES * L2_ENTRIES) {
+            self.tables(index).await?;
         }
         Ok(())
+    }
+
+    /// Reads one L2 table of every layer.
+    async fn tables(&self, index: u64) -> Result<Vec<Vec<Cluster>>, BackupError> {
+        let mut reads = Vec::new();
+        for layer in &self.layers {
+            reads.push(layer.reader.table(self.directory, index));
+        }
+        let reads = futures::stream::iter(reads).buffered(IN_FLIGHT);
+        reads.try_collect().await
     }
 
     /// The disk offset up to which everything has been returned.
@@ -125,8 +133,9 @@ impl<'d> Chain<'d> {
         }
         if self.next_block.is_multiple_of(L2_ENTRIES) {
             let index = self.next_block / L2_ENTRIES;
-            for layer in &mut self.layers {
-                layer.table = layer.reader.table(self.directory, index).await?;
+            let tables = self.tables(index).await?;
+            for (layer, table) in self.layers.iter_mut().zip(tables) {
+                layer.table = table;
             }
             if self.layers.iter().all(|layer| layer.table.is_empty()) {
                 self.next_block += L2_ENTRIES;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::OnceCell;
 
 use super::Repository;
 use crate::qcow2::{Cluster, L2_ENTRIES, LayerReader};
@@ -15,8 +16,8 @@ const TABLES_MAX: usize = 128;
 /// Concurrent reads, which hide the storage's latency.
 const IN_FLIGHT: usize = 8;
 
-/// Tables by their layer and index.
-type Tables = HashMap<(usize, u64), Arc<Vec<Cluster>>>;
+/// Tables by their layer and index. Concurrent requests for a table share one read.
+type Tables = HashMap<(usize, u64), Arc<OnceCell<Arc<Vec<Cluster>>>>>;
 
 /// An open backup of one disk, for random access.
 pub struct DiskReader {
@@ -98,18 +99,17 @@ impl DiskReader {
     }
 
     async fn table(&self, layer: usize, index: u64) -> Result<Arc<Vec<Cluster>>, BackupError> {
-        let cache = || self.tables.lock().unwrap_or_else(PoisonError::into_inner);
-        let cached = cache().get(&(layer, index)).cloned();
-        if let Some(table) = cached {
-            return Ok(table);
-        }
-        let table = self.layers[layer].table(&*self.repository.directory, index);
-        let table = Arc::new(table.await?);
-        let mut tables = cache();
-        if tables.len() >= TABLES_MAX {
-            tables.clear();
-        }
-        tables.insert((layer, index), table.clone());
-        Ok(table)
+        let cell = {
+            let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
+            if tables.len() >= TABLES_MAX && !tables.contains_key(&(layer, index)) {
+                tables.clear();
+            }
+            tables.entry((layer, index)).or_default().clone()
+        };
+        let read = async {
+            let table = self.layers[layer].table(&*self.repository.directory, index);
+            table.await.map(Arc::new)
+        };
+        cell.get_or_try_init(|| read).await.cloned()
     }
 }
