@@ -129,7 +129,8 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     migration_channels in Migration(4) {
         meaning: "The number of connections per migration.",
-        details: "The `tcp` transport uses one, and `multichannel` and `rdma` \
+        details: "The default grows with the link and the CPUs. \
+                  The `tcp` transport uses one, and `multichannel` and `rdma` \
                   use at least four. `migrate --channels` overrides it.",
         allowed: Allowed::Range(1, 16),
         title: "Connections",

@@ -1,11 +1,18 @@
 //! Starts the operations of a migration.
 
 use crate::ids::{MigrationId, Token};
+use crate::migration::request::CHANNELS_MAX;
 use crate::node::agent::{FlowObservation, MonitorPhase, MonitorView, Side};
 use crate::node::flow::{Flow, FlowContext, OpStart, Step, WaitReason};
+use crate::replicated::settings::{Settings, Transport};
+use crate::replicated::state::{ClusterState, Migration, MigrationOptions, Vm};
 
 /// The polling interval for a destination that is not ready.
 const DESTINATION_POLL_NS: u64 = 10_000_000;
+/// The rate at which the encryption of one connection saturates a CPU.
+const CHANNEL_MBIT_S: u32 = 10_000;
+/// A connection has a thread in the monitor and one in QEMU, and the guests keep half of the CPUs.
+const CPUS_PER_CHANNEL: u32 = 4;
 
 impl Flow {
     /// Polls the destination until it is ready, the migration ends or the wait times out.
@@ -46,7 +53,7 @@ impl Flow {
             nonce: monitor.nonce,
             migration: id,
             ready,
-            options: migration.options.in_force(record, &self.state),
+            options: options_for_link(&self.state, record, migration),
         })
     }
 
@@ -75,5 +82,66 @@ pub(super) fn cancel_send(migration: MigrationId, seen: &FlowContext) -> OpStart
             migration,
         }),
         None => OpStart::Done,
+    }
+}
+
+/// Returns the effective options. Unless the request, the setting or the transport fixes the number of connections, it
+/// grows to what the links and CPUs of both nodes can use. Of a move between clusters, only the source is known.
+fn options_for_link(state: &ClusterState, vm: &Vm, migration: &Migration) -> MigrationOptions {
+    let mut options = migration.options.in_force(vm, state);
+    let is_fixed = migration.options.channels != 0
+        || state.settings.migration_channels != Settings::default().migration_channels
+        || options.transport == Some(Transport::Tcp);
+    if !is_fixed {
+        let usable = [migration.from, migration.to].into_iter().filter_map(|id| {
+            let facts = &state.nodes.get(&id)?.facts;
+            let for_link = facts.link_mbit_s.div_ceil(CHANNEL_MBIT_S);
+            Some(
+                for_link
+                    .min(facts.cpus / CPUS_PER_CHANNEL)
+                    .min(CHANNELS_MAX),
+            )
+        });
+        options.channels = options.channels.max(usable.min().unwrap_or(0));
+    }
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::testing::World;
+
+    #[test]
+    fn default_channels_follow_links_and_cpus() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let (id, _) = world.migrate(vm, NodeId(2));
+        let mut migration = Migration::clone(&world.state.migrations[&id]);
+        let (usual, fast) = (Transport::Compression, (400_000, 128));
+        for (slower, transport, setting, requested, expected) in [
+            ((0, 64), usual, 2, 0, 2),
+            ((25_000, 64), usual, 2, 0, 3),
+            ((25_000, 64), Transport::Multichannel, 2, 0, 4),
+            ((100_000, 64), usual, 2, 0, 10),
+            ((100_000, 16), usual, 2, 0, 4),
+            (fast, usual, 2, 0, 16),
+            (fast, usual, 3, 0, 3),
+            (fast, usual, 2, 2, 2),
+            (fast, Transport::Tcp, 2, 0, 1),
+        ] {
+            world.state.settings.migration_channels = setting;
+            migration.options.transport = Some(transport);
+            migration.options.channels = requested;
+            for hosts in [[slower, fast], [fast, slower]] {
+                for (node, host) in [NodeId(1), NodeId(2)].into_iter().zip(hosts) {
+                    let facts = &mut world.state.nodes.get_mut(&node).unwrap().facts;
+                    (facts.link_mbit_s, facts.cpus) = host;
+                }
+                let options = options_for_link(&world.state, world.vm(vm), &migration);
+                assert_eq!(options.channels, expected, "{hosts:?}");
+            }
+        }
     }
 }
