@@ -36,6 +36,10 @@ pub use send::copy_disks;
 pub trait DiskSource: Send + Sync + 'static {
     fn size_bytes(&self) -> u64;
 
+    /// Finds the data to copy, before the first [`DiskSource::take`]. Meanwhile, [`DiskSource::left_bytes`] includes the
+    /// part that has not been searched. If the connection breaks, this is cancelled and called again.
+    async fn find_data(&self) {}
+
     /// Removes the next dirty range, of at most `max_bytes`, and returns its offset and length. Initially all
     /// data is dirty. A later write marks the range again.
     fn take(&self, max_bytes: u64) -> Option<(u64, u64)>;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, select_all};
+use futures::future::{BoxFuture, join_all, select_all};
 use futures::stream::{FuturesOrdered, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -59,15 +59,10 @@ pub async fn copy_disks(
     finish: Finish,
 ) -> Result<(), SendError> {
     let total_bytes = sum(&disks, |disk| disk.size_bytes());
-    // Holes count as copied.
-    let copied_bytes = sum(&disks, |disk| {
-        disk.size_bytes().saturating_sub(disk.left_bytes())
-    });
     update_status(&status, |status| {
         *status = CopyStatus {
             total_bytes,
-            left_bytes: total_bytes - copied_bytes,
-            copied_bytes,
+            left_bytes: sum(&disks, |disk| disk.left_bytes()),
             ..CopyStatus::default()
         };
     });
@@ -77,7 +72,8 @@ pub async fn copy_disks(
         reading: VecDeque::new(),
         unconfirmed: VecDeque::new(),
         confirmed: 0,
-        copied_bytes,
+        has_found_data: false,
+        copied_bytes: 0,
         rate: Rate::new(),
         limiter: RateLimiter::new(options.cap.clone(), monotonic_ns()),
         disks,
@@ -103,6 +99,7 @@ struct DiskSender {
     unconfirmed: VecDeque<(u64, Piece)>,
     /// The last flush that was answered.
     confirmed: u64,
+    has_found_data: bool,
     copied_bytes: u64,
     rate: Rate,
     limiter: RateLimiter,
@@ -207,6 +204,9 @@ impl DiskSender {
             replies,
             dead,
         };
+        if !self.has_found_data {
+            self.find_data(&mut connection).await?;
+        }
         let mut reads: FuturesOrdered<BoxFuture<'static, Read>> = FuturesOrdered::new();
         let (mut last_flush, mut last_flush_at) = (self.confirmed, Instant::now());
         let mut since_flush = 0;
@@ -269,6 +269,29 @@ impl DiskSender {
                 () = sleep_until(heartbeat) => connection.write(Frame::new(Kind::Heartbeat, &[])).await?,
             }
         }
+    }
+
+    /// Sends heartbeats and reports progress while the disks are searched, which takes long for large ones.
+    async fn find_data(&mut self, connection: &mut DiskConnection) -> Result<(), SendError> {
+        let disks = self.disks.clone();
+        let searches: Vec<_> = disks.iter().map(|disk| disk.find_data()).collect();
+        let mut searches = std::pin::pin!(join_all(searches));
+        let interval = self.options.heartbeat.min(PUBLISH_EVERY);
+        while !self.has_found_data {
+            tokio::select! {
+                biased;
+                error = connection.close_reason() => return Err(error),
+                () = sleep(interval) => connection.write(Frame::new(Kind::Heartbeat, &[])).await?,
+                _ = &mut searches => self.has_found_data = true,
+            }
+            // Holes count as copied.
+            self.copied_bytes = sum(&disks, |disk| {
+                disk.size_bytes().saturating_sub(disk.left_bytes())
+            });
+            self.publish();
+        }
+        self.rate = Rate::new();
+        Ok(())
     }
 
     /// Takes the next dirty range, rotating among the disks.

@@ -31,6 +31,8 @@ struct Disk {
     more: Notify,
     limit: AtomicU64,
     full: bool,
+    /// The search for data lasts while a test holds this lock.
+    search: tokio::sync::Mutex<()>,
 }
 
 impl Disk {
@@ -41,6 +43,7 @@ impl Disk {
             more: Notify::new(),
             limit: AtomicU64::new(u64::MAX),
             full: false,
+            search: tokio::sync::Mutex::new(()),
         })
     }
 
@@ -63,6 +66,10 @@ impl Disk {
 impl DiskSource for Disk {
     fn size_bytes(&self) -> u64 {
         (PIECES * PIECE) as u64
+    }
+
+    async fn find_data(&self) {
+        drop(self.search.lock().await);
     }
 
     fn take(&self, _: u64) -> Option<(u64, u64)> {
@@ -225,6 +232,35 @@ async fn copy_survives_writes_and_broken_links() {
     for (here, there) in here.iter().zip(&there) {
         assert!(*here.bytes() == *there.bytes(), "the copy is another one");
     }
+}
+
+#[tokio::test]
+async fn search_for_data_reports_progress_before_the_copy() {
+    let (here, there) = (Disk::new(|_| 1), Disk::new(|_| 0));
+    let (connector, _taking) = destination(vec![there.clone()]).await;
+    let (status, mut seen) = watch::channel(CopyStatus::default());
+    let (search, finish) = (here.search.lock().await, Finish::new());
+    let copying = tokio::spawn(copy_disks(
+        Arc::new(connector),
+        CREDENTIALS,
+        vec![here.clone()],
+        send_options(),
+        status,
+        finish.clone(),
+    ));
+    for left in [2, 1] {
+        here.left.lock().unwrap().retain(|piece| *piece < left);
+        let reported = seen.wait_for(|it| it.copied_bytes >= ((PIECES - left) * PIECE) as u64);
+        let reported = *reported.await.unwrap();
+        assert_eq!(reported.left_bytes, (left * PIECE) as u64);
+        assert_eq!(reported.stage, CopyStage::Copying);
+    }
+    drop(search);
+    let mirrored = seen.wait_for(|it| it.stage == CopyStage::Mirrored);
+    drop(mirrored.await.unwrap());
+    finish.cancel();
+    copying.await.unwrap().unwrap();
+    assert_eq!(there.bytes()[PIECE - 1..=PIECE], [1, 0]);
 }
 
 #[tokio::test]

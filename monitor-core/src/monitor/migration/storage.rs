@@ -4,13 +4,13 @@
 //! the source hands over the VM, it pauses the guest and calls [`StorageCopy::finish`], so the copies contain every
 //! write.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_model::ids::{SnapshotId, Token};
-use futures::future::join_all;
 use host_util::lock::MutexExt;
 use migration_core::{
     Connector, CopyStatus, Credentials, DiskSink, DiskSource, Finish, HostError, SendError,
@@ -27,8 +27,9 @@ use crate::hypervisor::{Disk, DiskState, WatchedDisk};
 
 /// The timeout for copying the last writes while the guest is paused.
 const LAST_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time for finding the disks' data. The destination waits 30 seconds for the first connection.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The search for a disk's data makes this many exact queries. Each further one that finds data covers at least this fraction
+/// of the disk, which bounds the search of a fragmented disk. The copy skips the remaining holes with concurrent queries.
+const EXACT_QUERIES_MAX: u64 = 8_192;
 
 /// A snapshot's file that follows its disk.
 #[derive(Clone, Debug)]
@@ -47,6 +48,8 @@ pub(super) struct OutgoingDisk {
     disk: Arc<WatchedDisk>,
     written: Arc<DirtyBitmap>,
     snapshot: Option<SnapshotLayer>,
+    /// The disk offset before which all data has been marked.
+    searched: AtomicU64,
 }
 
 impl OutgoingDisk {
@@ -55,6 +58,7 @@ impl OutgoingDisk {
             written: disk.start_tracking_changes(),
             disk,
             snapshot: None,
+            searched: AtomicU64::new(0),
         }
     }
 
@@ -77,35 +81,33 @@ impl OutgoingDisk {
         outgoing
     }
 
-    /// Marks everything that may hold data. Tracking has begun, so a write that the search misses marks its own blocks.
-    async fn mark_data(&self) {
-        let mut searched = 0;
-        let search = tokio::time::timeout(SEARCH_TIMEOUT, self.search(&mut searched));
-        if !matches!(search.await, Ok(Ok(()))) {
-            self.written.note(searched, u64::MAX);
-        }
+    fn unsearched_bytes(&self) -> u64 {
+        let snapshot = self.snapshot.as_ref();
+        let end = snapshot.map_or(self.disk.size_bytes(), |it| it.disk_bytes);
+        end.saturating_sub(self.searched.load(Ordering::SeqCst))
     }
 
-    /// All data before `searched` is marked, even if this fails or is cancelled.
-    async fn search(&self, searched: &mut u64) -> Result<(), HostError> {
+    /// Marks the data in the next part from `offset` on, and returns the part's end. A disk's part has at least `min_bytes`,
+    /// unless it is a hole: some storage reports a long hole in many parts.
+    async fn mark_next(&self, offset: u64, min_bytes: u64) -> Result<u64, HostError> {
         if let Some(snapshot) = &self.snapshot {
-            let mut offset = 0;
-            while offset < snapshot.disk_bytes {
-                let mark = |offset, length| self.written.note(offset, length);
-                offset = snapshot.mark_used(offset, mark).await?;
-            }
-            return Ok(());
+            let mark = |offset, length| self.written.note(offset, length);
+            return Ok(snapshot.mark_used(offset, mark).await?);
         }
-        let size_bytes = self.disk.size_bytes();
-        while *searched < size_bytes {
-            for extent in self.disk.extents(*searched, size_bytes - *searched).await? {
-                if !extent.zeroes {
-                    self.written.note(*searched, extent.length);
-                }
-                *searched += extent.length;
+        let (mut known, mut has_data) = (offset, false);
+        for extent in self.disk.extents(offset, self.unsearched_bytes()).await? {
+            if !extent.zeroes {
+                self.written.note(known, extent.length);
+                has_data = true;
             }
+            known += extent.length;
         }
-        Ok(())
+        if known > offset && !has_data {
+            return Ok(known);
+        }
+        let end = known.max((offset + min_bytes).next_multiple_of(512));
+        self.written.note(known, end - known);
+        Ok(end)
     }
 }
 
@@ -121,6 +123,30 @@ impl DiskSource for OutgoingDisk {
         self.disk.size_bytes()
     }
 
+    /// Tracking has begun, so a write that the search misses marks its own blocks.
+    async fn find_data(&self) {
+        let mut queries = 0;
+        while self.unsearched_bytes() > 0 {
+            let offset = self.searched.load(Ordering::SeqCst);
+            let min_bytes = if queries < EXACT_QUERIES_MAX {
+                0
+            } else {
+                self.disk.size_bytes().div_ceil(EXACT_QUERIES_MAX)
+            };
+            let Ok(next) = self.mark_next(offset, min_bytes).await else {
+                // The copy reads the rest, and reports a lasting error. A snapshot's table precedes its blocks.
+                let start = if self.snapshot.is_some() { 0 } else { offset };
+                self.written.note(start, u64::MAX);
+                break;
+            };
+            self.searched.store(next, Ordering::SeqCst);
+            queries += 1;
+            // Cached extents need no I/O, and the connection's heartbeats share this task.
+            tokio::task::yield_now().await;
+        }
+        self.searched.store(u64::MAX, Ordering::SeqCst);
+    }
+
     fn take(&self, max_bytes: u64) -> Option<(u64, u64)> {
         self.written.take(max_bytes)
     }
@@ -130,7 +156,7 @@ impl DiskSource for OutgoingDisk {
     }
 
     fn left_bytes(&self) -> u64 {
-        self.written.bytes()
+        self.unsearched_bytes() + self.written.bytes()
     }
 
     async fn more(&self) {
@@ -262,11 +288,7 @@ impl StorageCopy {
             status,
             finish.clone(),
         );
-        let searched = disks.clone();
         let copying = host_util::spawn(async move {
-            let searches: Vec<_> = searched.iter().map(|disk| disk.mark_data()).collect();
-            join_all(searches).await;
-            drop(searched);
             let ended = copy.await;
             if let Err(error) = &ended {
                 tracing::warn!(error = error.to_string(), "the disk copy failed");
