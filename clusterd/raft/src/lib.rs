@@ -107,7 +107,7 @@ pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024;
 /// Replication sends at most this many entries at once.
 const ENTRIES_PER_APPEND: u64 = 512;
-/// The time allowed for a follower to install a snapshot before the leader retries.
+/// The time allowed for a follower to accept a chunk of a snapshot, or to install it, before the leader retries.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;

@@ -25,7 +25,7 @@ use openraft::raft::{
 };
 use proto::peer::RaftMessage;
 use proto::peer::raft_client::RaftClient;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -341,24 +341,45 @@ impl NetSnapshot<TypeConfig> for Client {
                 rest,
             ))
         });
+        // Flow control takes a chunk only when the follower has received earlier ones.
+        let progress = Arc::new(Notify::new());
+        let taken = progress.clone();
+        let chunks = chunks.map(move |chunk| {
+            taken.notify_one();
+            chunk
+        });
         let messages = futures::stream::once(async move { head }).chain(chunks);
         let mut client = self.client()?;
-        let sending = pin!(tokio::time::timeout(
+        let sending = pin!(unless_stalled(
             option.soft_ttl(),
+            &progress,
             client.snapshot(messages)
         ));
         let cancel = pin!(cancel);
         match futures::future::select(sending, cancel).await {
-            futures::future::Either::Left((Ok(Ok(answer)), _)) => {
+            futures::future::Either::Left((Some(Ok(answer)), _)) => {
                 Ok(wire::from_json(&answer.into_inner().payload).map_err(broken)?)
             }
-            futures::future::Either::Left((Ok(Err(status)), _)) => {
+            futures::future::Either::Left((Some(Err(status)), _)) => {
                 Err(self.refused(&status).into())
             }
-            futures::future::Either::Left((Err(_), _)) => {
-                Err(self.silent(option.soft_ttl()).into())
-            }
+            futures::future::Either::Left((None, _)) => Err(self.silent(option.soft_ttl()).into()),
             futures::future::Either::Right((closed, _)) => Err(closed.into()),
+        }
+    }
+}
+
+/// Waits for `work`. Returns `None` once `limit` has passed without progress.
+async fn unless_stalled<F: Future>(
+    limit: Duration,
+    progress: &Notify,
+    work: F,
+) -> Option<F::Output> {
+    let mut work = pin!(work);
+    loop {
+        tokio::select! {
+            result = &mut work => return Some(result),
+            notified = tokio::time::timeout(limit, progress.notified()) => notified.ok()?,
         }
     }
 }
@@ -388,7 +409,22 @@ impl NetBackoff<TypeConfig> for Client {
 
 #[cfg(test)]
 mod tests {
-    use super::next_address;
+    use super::{Duration, Notify, next_address, unless_stalled};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stalled_snapshot_times_out() {
+        for (chunk_s, expected) in [(9, Some(())), (11, None)] {
+            let progress = Notify::new();
+            let transfer = async {
+                for _ in 0..100 {
+                    tokio::time::sleep(Duration::from_secs(chunk_s)).await;
+                    progress.notify_one();
+                }
+            };
+            let result = unless_stalled(Duration::from_secs(10), &progress, transfer).await;
+            assert_eq!(result, expected);
+        }
+    }
 
     #[test]
     fn failure_switches_to_the_other_address() {
