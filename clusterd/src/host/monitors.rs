@@ -53,7 +53,7 @@ pub(crate) use start_queue::Turn;
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit for such a monitor that is busy. No VM starts or stops here meanwhile, and systemd waits 90 s for the daemon.
 const FOUND_BUSY_TIMEOUT: Duration = Duration::from_secs(60);
-/// A killed process is gone within this time, unless it hangs in the kernel.
+/// A killed process is gone within this time, unless it hangs in the kernel or has much memory to free.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Every monitor of this node, by nonce.

@@ -16,6 +16,8 @@ use nix::unistd::Pid;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The flag in `/proc/PID/stat` of a thread that has begun to exit.
 const PF_EXITING: u64 = 4;
+/// The limit on the periods of one [`wait_freed`], which ends an endless loop in the kernel.
+const FREEING_PERIODS_MAX: u32 = 60;
 
 /// Whether `pid` is certainly alive and its command line names a path inside `folder`.
 pub fn belongs(pid: u32, folder: &Path) -> bool {
@@ -157,6 +159,37 @@ pub async fn wait_gone(pid: u32, folder: &Path, within: Duration) -> bool {
     true
 }
 
+/// Like [`wait_gone`], but waits another `period` whenever the kernel is still working on the exit of `pid` or of a child.
+/// Freeing a guest's memory takes time in proportion to its size.
+pub(super) async fn wait_freed(pid: u32, folder: &Path, period: Duration) -> bool {
+    for _ in 0..FREEING_PERIODS_MAX {
+        if wait_gone(pid, folder, period).await {
+            return true;
+        }
+        if !is_freeing(Path::new("/proc"), pid) {
+            break;
+        }
+    }
+    is_gone(pid, folder)
+}
+
+/// Whether a thread of `pid` or of a descendant has begun to exit and is runnable. One that waits for storage is not.
+fn is_freeing(procfs: &Path, pid: u32) -> bool {
+    let Ok(threads) = std::fs::read_dir(procfs.join(format!("{pid}/task"))) else {
+        return false;
+    };
+    threads.flatten().any(|thread| {
+        let read = |name: &str| std::fs::read_to_string(thread.path().join(name));
+        let [stat, children] = ["stat", "children"].map(|name| read(name).unwrap_or_default());
+        let is_runnable = stat
+            .rsplit_once(") ")
+            .is_some_and(|it| it.1.starts_with('R'));
+        let mut children = children.split_whitespace().flat_map(str::parse::<u32>);
+        (is_runnable && shows_exiting(&stat) == Some(true))
+            || children.any(|child| is_freeing(procfs, child))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use host_util::testing::{PATIENCE, wait_until};
@@ -188,6 +221,25 @@ mod tests {
         kill(pid, folder.path());
         assert!(wait_gone(pid, folder.path(), PATIENCE).await);
         child.wait().await.unwrap();
+    }
+
+    #[test]
+    fn only_a_runnable_exiting_thread_frees_memory() {
+        let procfs = tempfile::tempdir().unwrap();
+        let write = |thread: &str, state: &str, flags: u64, children: &str| {
+            let thread = procfs.path().join(thread);
+            let stat = format!("7 (a) b) {state} 1 7 7 0 -1 {flags} 0 0 0 0 0 0 0 0 20 0 2 0");
+            std::fs::create_dir_all(&thread).unwrap();
+            std::fs::write(thread.join("stat"), stat).unwrap();
+            std::fs::write(thread.join("children"), children).unwrap();
+        };
+        write("7/task/7", "S", 0, "8 ");
+        write("8/task/8", "Z", 4, "");
+        for (state, flags, expected) in [("R", 4, true), ("R", 0, false), ("D", 4, false)] {
+            write("8/task/9", state, flags, "");
+            let found = [7, 8].map(|pid| is_freeing(procfs.path(), pid));
+            assert_eq!(found, [expected; 2], "{state} {flags}");
+        }
     }
 
     #[test]

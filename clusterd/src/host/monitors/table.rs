@@ -72,7 +72,7 @@ impl Monitors {
             while !monitor.is_gone() {
                 monitors.follow(&monitor).await;
                 if process::is_exiting(pid).unwrap_or(false)
-                    && !process::wait_gone(pid, &monitor.folder, QUIT_TIMEOUT).await
+                    && !process::wait_freed(pid, &monitor.folder, QUIT_TIMEOUT).await
                     && let Ok(last) = monitors.get(nonce)
                 {
                     monitors
@@ -226,12 +226,12 @@ impl Monitors {
             })
             .await;
         let asked = quit.is_ok();
-        if !asked || !process::wait_gone(monitor.pid, &monitor.folder, QUIT_TIMEOUT).await {
+        if !asked || !process::wait_freed(monitor.pid, &monitor.folder, QUIT_TIMEOUT).await {
             if let Err(error) = quit {
                 tracing::debug!(%error, "killing a monitor");
             }
             process::kill(monitor.pid, &monitor.folder);
-            if !process::wait_gone(monitor.pid, &monitor.folder, KILL_TIMEOUT).await {
+            if !process::wait_freed(monitor.pid, &monitor.folder, KILL_TIMEOUT).await {
                 return Err(MonitorError::Immortal {
                     vm: monitor.vm(),
                     pid: monitor.pid,
