@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use cluster_model::storage::lun::{FoundFile, LunFileId, SegmentSet};
 use cluster_model::{DEVICE_DISK, Token};
@@ -74,7 +75,7 @@ impl Content {
         }
     }
 
-    fn lun(&self) -> Result<&Lun> {
+    pub(crate) fn lun(&self) -> Result<&Lun> {
         match self {
             Content::Layout(lun) => Ok(lun),
             Content::Whole(_) => Err(LunError::Name.into()),
@@ -198,17 +199,10 @@ impl Content {
         Ok(Token(u32::try_from(stored).unwrap_or(u32::MAX)))
     }
 
-    /// Runs `read` on a thin file's reader, which is loaded once.
-    pub(crate) fn with_reader<T>(
-        &self,
-        (id, reader): (LunFileId, &mut Option<Reader>),
-        read: impl FnOnce(&mut Reader) -> std::result::Result<T, LunError>,
-    ) -> Result<T> {
-        let reader = match reader {
-            Some(reader) => reader,
-            None => reader.insert(Reader::open(self.lun()?, on_lun(id))?),
-        };
-        Ok(read(reader)?)
+    /// Loads a thin file's map, and increases `progress` meanwhile.
+    pub(crate) fn load(&self, id: LunFileId, progress: &Arc<AtomicU64>) -> Result<Reader> {
+        let lun = self.lun()?.with_progress(progress.clone());
+        Ok(Reader::open(&lun, on_lun(id))?)
     }
 
     /// Takes a file over. All writes of its former holder must have ended.
@@ -216,13 +210,14 @@ impl Content {
         &self,
         id: LunFileId,
         reader: Option<Reader>,
+        progress: &Arc<AtomicU64>,
         pool: Pool,
         token: Token,
     ) -> Result<HeldFile> {
         let reader = match (self, reader) {
             (Content::Whole(device), _) => return Ok(HeldFile::Whole(device.clone())),
             (_, Some(reader)) => reader,
-            (Content::Layout(lun), None) => Reader::open(lun, on_lun(id))?,
+            (_, None) => self.load(id, progress)?,
         };
         Ok(HeldFile::Thin(Box::new(Writer::claim(
             reader,

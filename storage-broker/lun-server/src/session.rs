@@ -4,6 +4,7 @@ mod duties;
 mod files;
 mod liveness;
 mod locks;
+mod readers;
 mod trims;
 mod unmap;
 

@@ -3,16 +3,11 @@
 //! A writer only adds entries to the last record, and links a successor once that record is full. Another host can
 //! therefore bring its copy of the map up to date from the end of the chain, as long as the head has the same bypass.
 
-use std::collections::BTreeMap;
-
 use crate::error::{Damage, Defect, LunError, Result};
-use crate::geometry::Segment;
 use crate::lun::{Lun, Stored};
 use crate::map::BlockMap;
+use crate::read_ahead::ReadAhead;
 use crate::record::{Bypass, FileId, Record, Role};
-
-/// A pool's segments are mostly adjacent, so one request often finds several records of a file.
-const READ_AHEAD_RECORDS: u32 = 32;
 
 /// The map of a file, which may be marked as deleted.
 pub(crate) struct Chain {
@@ -65,19 +60,11 @@ impl Chain {
 
     /// Takes a newer version of the last record, and all its successors.
     fn follow(&mut self, lun: &Lun, tail: Record) -> Result<()> {
-        let mut ahead = BTreeMap::from([(self.map.last_segment(), Ok(Some(tail)))]);
+        let mut ahead = ReadAhead::new(self.map.last_segment(), Ok(Some(tail)));
         loop {
             let segment = self.map.last_segment();
             let record = self.read_last(lun, &mut ahead)?;
-            for (slot, block) in record.slots.iter().enumerate() {
-                if let (Some(block), None) = (*block, self.tail.slots[slot]) {
-                    if self.map.locate(block).is_some() {
-                        return Err(Defect::DuplicateBlock.at(segment).into());
-                    }
-                    self.map.insert(block, slot);
-                    self.tail.slots[slot] = Some(block);
-                }
-            }
+            self.map.merge(&mut self.tail.slots, &record.slots)?;
             let Some(next) = record.next else {
                 self.tail = record;
                 return Ok(());
@@ -92,19 +79,15 @@ impl Chain {
     }
 
     /// Reads the record of the last segment, and keeps those after it in `ahead`.
-    fn read_last(&self, lun: &Lun, ahead: &mut BTreeMap<Segment, Stored>) -> Result<Record> {
+    fn read_last(&self, lun: &Lun, ahead: &mut ReadAhead) -> Result<Record> {
         let segment = self.map.last_segment();
-        if let Some(Ok(record)) = ahead.remove(&segment).map(|stored| self.verify(stored)) {
+        if let Some(Ok(record)) = ahead.take(segment).map(|stored| self.verify(stored)) {
             return Ok(record);
         }
-        let mut records = match lun.read_records(segment, READ_AHEAD_RECORDS) {
+        let stored = match ahead.read(lun, segment) {
             Err(LunError::NoSegment(_)) => return Err(Defect::Link.at(segment).into()),
-            // The unreadable sector may be another file's.
-            Err(LunError::Io(_)) => lun.read_records(segment, 1)?,
-            records => records?,
+            stored => stored?,
         };
-        let stored = records.remove(0);
-        *ahead = (segment.0 + 1..).map(Segment).zip(records).collect();
         // A read that overlaps two writes can return a link without the entries that were written before it.
         self.verify(stored)
             .or_else(|_| Ok(self.verify(Ok(lun.read_record(segment)?))?))

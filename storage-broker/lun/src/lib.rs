@@ -13,6 +13,7 @@
 //! | `record` | A segment's owner and block map |
 //! | `lun` | Formats, opens and grows a LUN; reads and writes records |
 //! | `map` | A file's block map in memory |
+//! | `read_ahead` | Reads records in large, concurrent requests |
 //! | `chain` | Loads and verifies a file's records |
 //! | `reader` | Reads a file that another host may be writing |
 //! | `pool` | The free segments that one host may use |
@@ -93,7 +94,7 @@
 //! | Change of writer | Record the token, flush. Before the first allocation, zero the free slots and flush |
 //! | Release a segment of zeroes | Write the previous bypass into its two records, flush, write the new bypass into the head, flush |
 //! | Delete | Mark the head, flush. The segments may then be unmapped |
-//! | Read on another host | Reread the end of the chain, read the data, check that the file still has that chain and bypass |
+//! | Read on another host | Read the data, then check the head and its bypass. For a hole or the last segment, also check the end of the chain |
 //!
 //! Entries never change. A migration's destination can therefore load the map early, and reads only its end at the cutover.
 //! After a release, every reader loads the whole map again.
@@ -119,6 +120,7 @@ mod label;
 mod lun;
 mod map;
 mod pool;
+mod read_ahead;
 mod reader;
 mod record;
 mod scan;
@@ -131,7 +133,7 @@ pub use geometry::{BlockSize, HEARTBEATS_OFFSET, SCRATCH_OFFSET, SEGMENT_BYTES, 
 pub use label::Identity;
 pub use lun::Lun;
 pub use pool::Pool;
-pub use reader::Reader;
+pub use reader::{Location, MapCheck, Reader};
 pub use record::{Attributes, FileId};
 pub use scan::{FileSummary, Scan};
 pub use writer::Writer;

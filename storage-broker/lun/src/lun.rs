@@ -1,7 +1,7 @@
 //! A formatted device and its tables of records.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use crate::device::{Buffer, Device};
 use crate::error::{Damage, Defect, LunError, Result};
@@ -26,6 +26,7 @@ pub struct Lun {
     identity: Identity,
     /// The count in the label when this host last read it.
     segments: Arc<AtomicU32>,
+    pub(crate) progress: Arc<AtomicU64>,
 }
 
 impl Lun {
@@ -79,9 +80,18 @@ impl Lun {
             device,
             identity,
             segments: Arc::default(),
+            progress: Arc::default(),
         };
         lun.read_segment_count()?;
         Ok(lun)
+    }
+
+    /// Returns a handle whose readers increase `progress` with each part of a map that they load.
+    pub fn with_progress(&self, progress: Arc<AtomicU64>) -> Lun {
+        Lun {
+            progress,
+            ..self.clone()
+        }
     }
 
     /// Formats the space that the device has gained, and returns the number of segments. It also rewrites both copies
@@ -124,9 +134,13 @@ impl Lun {
         Ok(label.segments)
     }
 
+    pub(crate) fn known_segments(&self) -> u32 {
+        self.segments.load(Ordering::Relaxed)
+    }
+
     /// Reads between one and `count_max` adjacent records.
     pub(crate) fn read_records(&self, first: Segment, count_max: u32) -> Result<Vec<Stored>> {
-        let mut end = self.segments.load(Ordering::Relaxed);
+        let mut end = self.known_segments();
         if first.0 >= end {
             // Another host may have grown the LUN.
             end = self.read_segment_count()?;

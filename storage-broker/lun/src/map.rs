@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::device::{Device, read_bytes};
-use crate::error::{LunError, Result};
+use crate::error::{Defect, LunError, Result};
 use crate::geometry::{BlockSize, Segment};
 
 /// The blocks in one node of the map. A dense file needs about 8 bytes of memory per block.
 const LEAF_BLOCKS: u32 = 64;
 
 /// Adjacent bytes of a request that are also adjacent on the device.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Run {
     /// The bytes, counted from the start of the request.
     pub part: Range<usize>,
@@ -45,6 +46,38 @@ impl BlockMap {
         let slot = u64::from(self.last_segment().0) * self.block_size.slots() as u64 + slot as u64;
         let leaf = self.leaves.entry(block / LEAF_BLOCKS);
         leaf.or_insert_with(|| Box::new([0; _]))[(block % LEAF_BLOCKS) as usize] = slot + 1;
+    }
+
+    /// Maps those of the last segment's `slots` that `known` lacks, and adds them there.
+    pub(crate) fn merge(&mut self, known: &mut [Option<u32>], slots: &[Option<u32>]) -> Result<()> {
+        let segment = self.last_segment();
+        let first = u64::from(segment.0) * self.block_size.slots() as u64 + 1;
+        let mut slot = 0;
+        while slot < slots.len() {
+            let (Some(block), None) = (slots[slot], known[slot]) else {
+                slot += 1;
+                continue;
+            };
+            // Neighboring slots mostly share a leaf, and a search for each of them would dominate a load.
+            let number = block / LEAF_BLOCKS;
+            let leaf = self
+                .leaves
+                .entry(number)
+                .or_insert_with(|| Box::new([0; _]));
+            while let Some(&Some(block)) = slots.get(slot)
+                && known[slot].is_none()
+                && block / LEAF_BLOCKS == number
+            {
+                let entry = &mut leaf[(block % LEAF_BLOCKS) as usize];
+                if *entry != 0 {
+                    return Err(Defect::DuplicateBlock.at(segment).into());
+                }
+                *entry = first + slot as u64;
+                known[slot] = Some(block);
+                slot += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the segments before and after one that is neither the first nor the last.

@@ -6,13 +6,38 @@ use crate::chain::Chain;
 use crate::error::Result;
 use crate::geometry::SEGMENT_BYTES;
 use crate::lun::Lun;
-use crate::map::read_runs;
-use crate::record::FileId;
+use crate::map::{Run, read_runs};
+use crate::record::{Bypass, FileId};
 
-/// Each call sees every write that was saved or flushed before it.
+/// Each call that takes `&mut self` sees every write that was saved or flushed before it.
 pub struct Reader {
     pub(crate) lun: Lun,
     pub(crate) chain: Chain,
+}
+
+/// The place of a range on the device, according to a map that may be out of date.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Location {
+    runs: Vec<Run>,
+    bypass: Option<Bypass>,
+    /// The check that must follow a read.
+    pub check: MapCheck,
+}
+
+/// The records on which an answer from the map depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MapCheck {
+    /// The entries before the last segment are durable, and only a write to the head takes them away.
+    Head,
+    /// A write can fill a hole, and a power loss can undo an entry of the last segment.
+    HeadAndTail,
+}
+
+impl Location {
+    /// Reads data that may be another file's. It is valid only if a map that is checked *afterwards* has this location.
+    pub fn read_unverified(&self, lun: &Lun, buffer: &mut [u8]) -> Result<()> {
+        read_runs(&*lun.device, self.runs.clone(), buffer)
+    }
 }
 
 impl Reader {
@@ -39,31 +64,76 @@ impl Reader {
 
     /// A deletion, a release or a power loss during the read can give its segments to another file.
     fn read_verified(&mut self, buffer: &mut [u8], offset: u64) -> Result<()> {
+        self.refresh()?;
         loop {
-            self.refresh()?;
-            let runs = self.chain.map.runs(offset, buffer.len() as u64)?;
-            read_runs(&*self.lun.device, runs, buffer)?;
-            let tail = self.chain.reread_tail(&self.lun);
-            let (_, bypass) = self.lun.read_live_head(self.chain.tail.file)?;
-            if bypass == self.chain.bypass && tail?.is_some() {
+            let location = self.locate(offset, buffer.len() as u64)?;
+            location.read_unverified(&self.lun, buffer)?;
+            if !self.is_current(location.check)? {
+                self.refresh()?;
+            }
+            if self.locate(offset, buffer.len() as u64)? == location {
                 return Ok(());
             }
         }
     }
 
+    /// Translates a range without any I/O.
+    pub fn locate(&self, offset: u64, length: u64) -> Result<Location> {
+        let map = &self.chain.map;
+        let is_durable = |block: u32| {
+            map.locate(block)
+                .is_some_and(|(segment, _)| segment != map.last_segment())
+        };
+        Ok(Location {
+            runs: map.runs(offset, length)?,
+            bypass: self.chain.bypass,
+            check: if map.blocks_of(offset, length)?.all(is_durable) {
+                MapCheck::Head
+            } else {
+                MapCheck::HeadAndTail
+            },
+        })
+    }
+
+    /// Compares the map with the device. If they differ, it needs a [`Reader::refresh`].
+    pub fn is_current(&self, check: MapCheck) -> Result<bool> {
+        let chain = &self.chain;
+        let has_same_tail = match check {
+            MapCheck::Head => Ok(true),
+            MapCheck::HeadAndTail => chain.reread_tail(&self.lun).map(|tail| {
+                tail.is_some_and(|it| it.next.is_none() && it.slots == chain.tail.slots)
+            }),
+        };
+        let (attributes, bypass) = self.lun.read_live_head(chain.tail.file)?;
+        Ok(bypass == chain.bypass
+            && attributes.size_bytes == chain.map.size_bytes
+            && has_same_tail?)
+    }
+
+    /// Like [`Reader::next_data`], as of the last refresh.
+    pub fn next_known_data(&self, offset: u64) -> Option<Range<u64>> {
+        self.chain.map.next_data(offset)
+    }
+
+    /// Counts the file's segments, as of the last refresh.
+    pub fn segment_count(&self) -> u32 {
+        self.chain.map.segments.len() as u32
+    }
+
     /// Returns the first allocated range at or after `offset`, or a part of it. The bytes before that range are zero.
     pub fn next_data(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
         self.refresh()?;
-        Ok(self.chain.map.next_data(offset))
+        Ok(self.next_known_data(offset))
     }
 
     /// Returns the size of the file's segments.
     pub fn used_bytes(&mut self) -> Result<u64> {
         self.refresh()?;
-        Ok(self.chain.map.segments.len() as u64 * SEGMENT_BYTES)
+        Ok(u64::from(self.segment_count()) * SEGMENT_BYTES)
     }
 
-    pub(crate) fn refresh(&mut self) -> Result<()> {
+    /// Brings the map up to date. After a release, this loads all of it again.
+    pub fn refresh(&mut self) -> Result<()> {
         let refreshed = self.chain.refresh(&self.lun);
         let (attributes, bypass) = self.lun.read_live_head(self.chain.tail.file)?;
         if bypass != self.chain.bypass {

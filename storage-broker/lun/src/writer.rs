@@ -7,7 +7,7 @@ mod trim;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock};
 
 use host_util::lock::{MutexExt, RwLockExt};
 use uuid::Uuid;
@@ -21,7 +21,7 @@ use crate::lun::Lun;
 use crate::map::{BlockMap, Run, read_runs};
 use crate::pool::Pool;
 use crate::reader::Reader;
-use crate::record::{Attributes, FileId, Record, Role};
+use crate::record::{Attributes, Bypass, FileId, Record, Role};
 
 impl Lun {
     /// Creates a file of zeroes, durably. After an I/O error the file may exist. Names need not be unique.
@@ -104,6 +104,8 @@ pub struct Writer {
     has_unsaved_entries: AtomicBool,
     /// Never locked during I/O.
     trims: Mutex<Trims>,
+    /// The bypass in the head.
+    bypass: Option<Bypass>,
 }
 
 /// The last segment.
@@ -124,7 +126,9 @@ impl Writer {
     pub fn claim(mut reader: Reader, pool: Pool, token: u64) -> Result<Writer> {
         reader.refresh()?;
         let Chain {
-            map, tail: record, ..
+            map,
+            tail: record,
+            bypass,
         } = reader.chain;
         let tail = Tail {
             segment: map.last_segment(),
@@ -140,9 +144,22 @@ impl Writer {
             sectors: RwLock::default(),
             has_unsaved_entries: AtomicBool::new(false),
             trims: Mutex::default(),
+            bypass,
         };
         writer.rekey(token)?;
         Ok(writer)
+    }
+
+    /// Gives up writing, and keeps the map for later reads or claims.
+    pub fn into_reader(self) -> Reader {
+        let tail = self.tail.locked().record.clone();
+        let map = self
+            .map
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (lun, bypass) = (self.lun, self.bypass);
+        let chain = Chain { map, tail, bypass };
+        Reader { lun, chain }
     }
 
     /// Records a token, durably, unless the file has a newer one.

@@ -26,6 +26,9 @@ pub const REMOTE: u16 = 1;
 /// The protocol within one host. TLS authenticates both sides and then ends, because nobody can intercept loopback.
 pub const LOCAL: u16 = 2;
 
+/// The ID of a reply to no request. Like any reply, it restarts the client's timeout.
+pub const PROGRESS_ID: u64 = 0;
+
 /// The limit on the data of one read or write.
 pub const DATA_BYTES_MAX: usize = 8 << 20;
 /// The limit on a request's message.

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_model::storage::lun::LunFileId;
 use host_util::lock::MutexExt;
 use lun_layout::Buffer;
-use storage_disk::lun::wire::{self, Frame, REQUEST_BYTES_MAX, Reply, Request};
+use storage_disk::lun::wire::{self, Answer, Frame, REQUEST_BYTES_MAX, Reply, Request};
 use storage_disk::tls::Stream;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -24,6 +25,8 @@ const PENDING_KIB_MAX: u32 = 64 << 10;
 const REQUEST_KIB: u32 = 256;
 /// The longest wait for a session. It is shorter than a disk's call timeout, which would cost a re-key.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(8);
+/// The interval of the frames that show a client that a map is loading.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A reply's data, which counts against the connection's limit until it is sent.
 struct Data {
@@ -58,6 +61,33 @@ impl Connection {
         let session = self.shared.ready(SESSION_TIMEOUT).await?;
         session.execute(request, data, keep).await
     }
+
+    /// Restarts the client's timeout while the map of one of its files is loading. Ends with the connection.
+    async fn report_progress(&self, replies: &mpsc::UnboundedSender<Frame<Reply, Data>>) {
+        let (room, mut reported) = (Arc::new(Semaphore::new(1)), 0);
+        while let Ok(_room) = room.clone().acquire_owned().await {
+            self.shared.runtime.sleep(PROGRESS_INTERVAL).await;
+            let progress = self.progress();
+            if std::mem::replace(&mut reported, progress) != progress {
+                let _ = replies.send(Frame {
+                    id: wire::PROGRESS_ID,
+                    message: Ok(Answer::Done),
+                    data: Data {
+                        buffer: None,
+                        _room,
+                    },
+                });
+            }
+        }
+    }
+
+    fn progress(&self) -> u64 {
+        let files = self.files.locked();
+        files
+            .values()
+            .map(|it| it.map.progress.load(Ordering::Relaxed))
+            .sum()
+    }
 }
 
 impl Shared {
@@ -66,10 +96,10 @@ impl Shared {
         let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
         // Dropping a request leaves its system call running, and that keeps its file locked.
         let mut requests = JoinSet::new();
+        let connection = Arc::new(Connection::new(self.clone()));
         let receive = async {
             let mut input = BufReader::with_capacity(16 << 10, input);
             let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
-            let connection = Arc::new(Connection::new(self.clone()));
             loop {
                 let Frame { id, message, data } =
                     wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
@@ -101,6 +131,7 @@ impl Shared {
         tokio::select! {
             ended = receive => ended,
             ended = wire::write_frames(output, queue) => ended,
+            () = connection.report_progress(&replies) => Ok(()),
             () = self.stop.cancelled() => Ok(()),
         }
     }

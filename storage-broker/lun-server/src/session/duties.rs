@@ -16,6 +16,8 @@ use crate::runtime::Safeguard;
 
 /// A file without a client is given up after this time, so that no other host depends on this one for it.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// A large map outlasts the loading of a VM's other disks, and the pause before a failed request is repeated.
+const LARGE_MAP_IDLE_AFTER: Duration = Duration::from_secs(300);
 /// The pause after a failed duty, and the interval of the search for idle files.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Guests on a full LUN wait for the segments of a deleted file, so it is unmapped only for this long.
@@ -35,6 +37,8 @@ enum Job {
     Trim(LunFileId, LogIndex),
     /// Frees the segments that an interrupted trim has released.
     FinishTrim,
+    /// Follows another host's changes to a large file, so that they are not loaded during a migration's downtime.
+    Follow(LunFileId),
 }
 
 impl Session {
@@ -113,6 +117,13 @@ impl Session {
                 }
                 Some(file) if file.name().is_some() && is_idle => jobs.push(Job::Release(*id)),
                 Some(_) => {}
+                None if slot.map.is_large() && record.file(*id).is_some() => {
+                    let has_writer = record.file(*id).is_some_and(|it| it.holder.is_some());
+                    if has_writer && Arc::strong_count(slot) > 1 {
+                        jobs.push(Job::Follow(*id));
+                    }
+                    return now.duration_since(*used) < LARGE_MAP_IDLE_AFTER;
+                }
                 None => return !is_idle,
             }
             true
@@ -141,6 +152,11 @@ impl Session {
             Job::Refill => return self.refill().await.map(drop),
             Job::Trim(file, since) => return self.trim(file, since).await,
             Job::FinishTrim => return self.finish_round().await.map(drop),
+            Job::Follow(file) => {
+                self.measure(&self.slot(file), file).await?;
+                self.runtime.sleep(PAUSE).await;
+                return Ok(());
+            }
             Job::Duty(Duty::Evict(host)) => return self.evict(host).await,
             Job::Duty(Duty::Scan) => return self.scan().await,
             Job::Duty(Duty::Keep) => LunStep::Keep,

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use cluster_model::Token;
 use cluster_model::storage::lun::{Access, LunFile, LunFileId, LunRecord, LunStep};
-use host_util::lock::MutexExt;
-use lun_layout::{Buffer, Device, LunError, Reader};
+use lun_layout::{Buffer, Device, LunError, MapCheck, Reader};
 use storage_disk::lun::wire::{Answer, DATA_BYTES_MAX, Failure, FileInfo, Request, Target};
 
 use super::{Session, Slot};
@@ -41,11 +40,7 @@ impl Session {
             Request::List { prefix } => {
                 return self.list(|it| it.starts_with(&prefix), false).await;
             }
-            Request::Measure(id) => {
-                let whole = |_: &dyn Device| Ok(0);
-                let measured = self.read(slot(id), id, Reader::used_bytes, whole);
-                return Ok(Answer::Bytes(measured.await?));
-            }
+            Request::Measure(id) => return Ok(Answer::Bytes(self.measure(&slot(id), id).await?)),
             Request::Create {
                 size_bytes,
                 token,
@@ -123,11 +118,14 @@ impl Session {
                 };
                 let range = match range {
                     Some(range) => range,
+                    None if matches!(self.content, Content::Whole(_)) => {
+                        let gate = self.gate.clone();
+                        Some(offset..self.work(move |_| Ok(gate.size_bytes()?)).await?)
+                    }
                     None => {
-                        let thin = move |reader: &mut Reader| reader.next_data(offset);
-                        let whole =
-                            move |device: &dyn Device| Ok(Some(offset..device.size_bytes()?));
-                        self.read(slot, target.file, thin, whole).await?
+                        let next = move |reader: &Reader| reader.next_known_data(offset);
+                        self.ask_map(&slot, target.file, MapCheck::HeadAndTail, next)
+                            .await?
                     }
                 };
                 return Ok(Answer::Range(range.map(|range| (range.start, range.end))));
@@ -301,37 +299,13 @@ impl Session {
             });
             return Ok(read.await?);
         }
-        let thin = move |reader: &mut Reader| {
-            let mut data = Buffer::zeroed(length);
-            reader.read_at(&mut data, offset).map(|()| data)
+        // The guest's next write would otherwise take the map away, and this read would load a second one.
+        let _state = match self.content {
+            Content::Layout(_) if is_guest => Some(slot.state.read().await),
+            _ => None,
         };
-        let whole = move |device: &dyn Device| {
-            let mut data = Buffer::zeroed(length);
-            device.read_at(&mut data, offset).map(|()| data)
-        };
-        self.read(slot, target.file, thin, whole).await
-    }
-
-    /// Reads without holding the file.
-    async fn read<T: Send + 'static>(
-        &self,
-        slot: Arc<Slot>,
-        id: LunFileId,
-        thin: impl FnOnce(&mut Reader) -> std::result::Result<T, LunError> + Send + 'static,
-        whole: impl FnOnce(&dyn Device) -> std::io::Result<T> + Send + 'static,
-    ) -> Result<T> {
-        // Requests for one file take turns, and must not occupy all threads while they wait.
-        let turn = match self.content {
-            Content::Layout(_) => Some(slot.reading.clone().lock_owned().await),
-            Content::Whole(_) => None,
-        };
-        let read = self.work(move |content| {
-            let _turn = turn;
-            match content {
-                Content::Whole(device) => Ok(whole(&**device)?),
-                Content::Layout(_) => content.with_reader((id, &mut slot.reader.locked()), thin),
-            }
-        });
-        Ok(read.await?)
+        Ok(self
+            .read_unheld(&slot, target.file, (offset, length))
+            .await?)
     }
 }

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use cluster_model::storage::lun::{Access, HostKey, LunFileId, LunRecord, LunStep, Standing};
 use cluster_model::{LogIndex, Token};
 use host_util::lock::MutexExt;
-use lun_layout::{Reader, Segment, Writer};
+use lun_layout::{Segment, Writer};
 use storage_disk::lun::wire::{Failure, Target};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::Session;
+use super::readers::SharedMap;
 use crate::content::HeldFile;
 use crate::error::Result;
 use crate::runtime::Safeguard;
@@ -26,10 +27,8 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) struct Slot {
     /// Requests share this until their system calls have returned, so the exclusive lock drains them.
     pub(super) state: Arc<RwLock<Holding>>,
-    pub(super) reader: Mutex<Option<Reader>>,
+    pub(crate) map: SharedMap,
     pub(super) had_client: AtomicBool,
-    /// The queue for the reader.
-    pub(super) reading: Arc<tokio::sync::Mutex<()>>,
     /// The holder's entry and the token with which this host is waiting, and the start of that wait.
     waiting: Mutex<Option<((LogIndex, Token), Instant)>>,
 }
@@ -211,6 +210,8 @@ impl Session {
         } else {
             token
         };
+        let is_open = matches!(state.open, Some((_, turn, _)) if turn == since);
+        let reader = if is_open { None } else { slot.map.take().await };
         let (slot, pool) = (slot.clone(), self.pool.clone());
         self.work(move |content| {
             match &mut state.open {
@@ -219,8 +220,8 @@ impl Session {
                     held.rekey(stored).map(|()| *old = token)?
                 }
                 open => {
-                    let reader = slot.reader.locked().take();
-                    *open = Some((content.hold(file, reader, pool, stored)?, since, token));
+                    let held = content.hold(file, reader, &slot.map.progress, pool, stored)?;
+                    *open = Some((held, since, token));
                 }
             }
             Ok(true)
@@ -235,7 +236,12 @@ impl Session {
         since: LogIndex,
     ) -> OwnedRwLockWriteGuard<Holding> {
         let mut state = self.slot(id).state.clone().write_owned().await;
-        state.open.take_if(|(_, turn, _)| *turn <= since);
+        if let Some((HeldFile::Thin(writer), ..)) =
+            state.open.take_if(|(_, turn, _)| *turn <= since)
+            && let Some(slot) = self.slots.locked().get(&id)
+        {
+            slot.map.offer(writer.into_reader());
+        }
         state.ended = state.ended.max(since);
         self.gate.settled().await;
         state

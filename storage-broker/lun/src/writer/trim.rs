@@ -93,7 +93,7 @@ impl Writer {
     ///
     /// After an error, only the device knows whether the file has the segment, so the file must be claimed again.
     /// Release 0.2.0 must no longer use the LUN, because its readers would not notice the change.
-    pub fn release(self, segment: Segment) -> Result<(Writer, bool)> {
+    pub fn release(mut self, segment: Segment) -> Result<(Writer, bool)> {
         self.trims.locked().empty.remove(&segment);
         let neighbors = self.map.locked().neighbors(segment);
         let Some((from, to)) = neighbors else {
@@ -128,6 +128,7 @@ impl Writer {
         }
         self.map.locked().remove(segment, &blocks);
         self.trims.locked().unmark(blocks);
+        self.bypass = Some(bypass);
         Ok((self, true))
     }
 
