@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub use self::difference::LunDifference;
 use crate::ids::{LogIndex, NodeId, Token, VmId, VolumeId};
 pub use crate::replicated::command::{FoundFile, LunStep};
-use crate::replicated::state::{ClusterState, Vm};
+use crate::replicated::state::{ClusterState, Disk, Vm};
 pub use crate::replicated::state::{
     FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, SegmentSet, Standing,
 };
@@ -154,6 +154,16 @@ impl LunRecord {
 }
 
 impl ClusterState {
+    /// Whether a file is on a LUN, and so large that loading its block map needs time of its own.
+    pub fn may_have_large_map(&self, file: &Disk) -> bool {
+        /// A smaller file has fewer than 256 records.
+        const LARGE_BYTES: u64 = 8 << 30;
+        let volume = self.volumes.get(&file.volume);
+        file.made
+            && file.size_bytes >= LARGE_BYTES
+            && volume.is_some_and(|it| it.kind().has_lun_server())
+    }
+
     /// Describes each LUN that cannot grow until some hosts rescan it.
     pub(crate) fn delayed_lun_growth(&self) -> impl Iterator<Item = (VolumeId, String)> {
         self.luns.iter().filter_map(|(id, record)| {

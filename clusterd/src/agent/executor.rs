@@ -175,6 +175,10 @@ impl Executor {
                 incoming,
             } => {
                 let vm = self.received(vm, incoming)?;
+                // A destination has had its maps since its monitor started.
+                if incoming.is_none() {
+                    context.host.broker.load_maps(&self.state, &vm).await;
+                }
                 self.claim(act, &vm, token).await?;
             }
             Step::Wait { ns, why } => {
@@ -210,6 +214,9 @@ impl Executor {
                 incoming,
             } => {
                 self.await_luns(Some(vm)).await;
+                let (received, broker) = (self.received(vm, incoming)?, &context.host.broker);
+                broker.load_maps(&self.state, &received).await;
+                drop(received);
                 self.spawn_monitor(vm, token, incoming).await?
             }
             Step::Revert {

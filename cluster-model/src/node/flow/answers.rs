@@ -22,8 +22,18 @@ const PAUSE_FIRST_NS: u64 = 50_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
 /// The longest delay if each attempt uses up a fencing token. A server that refuses usually does so for a long time.
 const BURNT_PAUSE_MAX_NS: u64 = 30_000_000_000;
+/// A destination's time to load the map of 1 GiB on a LUN, in ns. At worst that takes 32 reads, one after the other.
+const MAP_PATIENCE_NS_PER_GIB: u64 = 100_000_000;
 
 impl Flow {
+    /// Returns the time for which a source waits for its destination's monitor.
+    fn ready_patience_ns(&self) -> u64 {
+        let files = self.vm_record().into_iter().flat_map(|vm| vm.written());
+        let large = files.filter(|it| self.state.may_have_large_map(it));
+        let gib: u64 = large.map(|it| it.size_bytes >> 30).sum();
+        READY_PATIENCE_NS + gib * MAP_PATIENCE_NS_PER_GIB
+    }
+
     /// Checks the newest token on the VM's files. If it is ahead of this log, the next token must skip `apart` beyond
     /// it, unless the VM has a memory image. A start fails if the token was lost in a recovery, because the disk may
     /// now belong to another VM.
@@ -100,7 +110,7 @@ impl Flow {
                 let since = self.proofs.waits_since_ns.unwrap_or(seen.now_ns);
                 let open = seen.state.migrations.get(&migration);
                 let ended = !open.is_some_and(Migration::is_active);
-                let late = seen.now_ns.saturating_sub(since) >= READY_PATIENCE_NS;
+                let late = seen.now_ns.saturating_sub(since) >= self.ready_patience_ns();
                 if for_good || ended || late {
                     let why = format!("the destination's monitor is not ready: {why}");
                     self.step_failed(

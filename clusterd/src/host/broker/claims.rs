@@ -21,6 +21,33 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Broker {
+    /// Loads the maps of a VM's large files on LUNs, so that this counts against the timeout of neither a claim nor a
+    /// monitor's start. Waits for as long as the storage responds. Those steps report any problem with a file.
+    pub(crate) async fn load_maps(&self, state: &ClusterState, vm: &Vm) {
+        let large = Vec::from_iter(vm.written().filter(|it| state.may_have_large_map(it)));
+        let files = wire_files(state, vm.id, large, &self.relays).unwrap_or_default();
+        if files.is_empty() {
+            return;
+        }
+        let request = wire::MeasureFilesRequest {
+            files: files.clone(),
+        };
+        let outage = async {
+            loop {
+                tokio::time::sleep(PROBE_TIMEOUT / 2).await;
+                if self.stat(files.clone()).await.is_err() {
+                    break;
+                }
+                tracing::info!(vm = %vm.id, "loading the block maps of the VM's disks");
+            }
+        };
+        let mut client = self.client.clone();
+        tokio::select! {
+            _ = client.measure_files(request) => {}
+            () = outage => {}
+        }
+    }
+
     /// Claims every file that a VM writes, without retries.
     ///
     /// # Errors

@@ -33,6 +33,42 @@ fn unready_destination_aborts_migration() {
 }
 
 #[test]
+fn destination_has_time_to_load_a_large_map() {
+    for (size_bytes, fails) in [(1 << 30, true), (64 << 40, false)] {
+        let (mut world, vm, migration, _) = migrating();
+        let disk = &mut world.state.vms.get_mut(&vm).unwrap().disks[0];
+        (disk.size_bytes, disk.made) = (size_bytes, true);
+        let volume = disk.volume;
+        world.state.volumes.get_mut(&volume).unwrap().url = "lun:/dev/sdb".into();
+        let expects = world.state.vms[&vm].ownership.token;
+        let mut bench = Bench::new(
+            &world,
+            S,
+            Act::Send {
+                vm,
+                migration,
+                expects,
+            },
+        );
+        bench.seen.monitors = vec![monitor(vm, expects, MonitorPhase::Running)];
+        let mut asked = 0;
+        let ended = bench.run(|_, step, seen| match step {
+            Step::AskReady { .. } if asked < 3 => {
+                asked += 1;
+                seen.now_ns += 60_000 * MS;
+                Answer::NotReady {
+                    why: "its monitor is still starting".into(),
+                    for_good: false,
+                }
+            }
+            Step::AskReady { .. } => Answer::Ready(Ready::default()),
+            _ => Answer::Done,
+        });
+        assert_eq!(ended.failed, fails, "{:?}", bench.steps);
+    }
+}
+
+#[test]
 fn unreachable_destination_is_retried() {
     let (world, vm, migration, _) = migrating();
     let token = world.state.vms[&vm].ownership.token;
