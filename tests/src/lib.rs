@@ -9,6 +9,7 @@ pub mod counter;
 pub mod ctl;
 pub mod cutover;
 pub mod figures;
+pub mod full_lun;
 mod guest_files;
 pub mod knfsd;
 pub mod lab;

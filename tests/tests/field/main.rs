@@ -34,6 +34,7 @@ mod images;
 mod imports;
 mod knfsd;
 mod local_users;
+mod lun_maps;
 mod luns;
 mod mail;
 mod main_job;

@@ -162,6 +162,7 @@ impl Load {
 pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
     let (path, device) = loop_device().context("cannot create a loop device; run this as root")?;
     measure_scan(result)?;
+    crate::lun_start::measure(result)?;
     // The broker and the monitor each have their own threads, as their processes do.
     let broker = Runtime::new()?;
     let (_listener, volume) = broker.block_on(serve(&path, device.clone()))?;

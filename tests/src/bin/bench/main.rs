@@ -8,6 +8,7 @@ mod flood;
 mod guest;
 mod import;
 mod lun;
+mod lun_start;
 mod migrate;
 mod nbd;
 mod network;
