@@ -18,7 +18,7 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
@@ -240,11 +240,19 @@ fn is_held_by_monitor(path: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Allocates a buffer for direct I/O, and returns it with the index of its first aligned byte.
-fn aligned(length: usize) -> (Vec<u8>, usize) {
-    let buffer = vec![0; length + ALIGNMENT];
+/// Allocates a buffer for direct I/O.
+pub(crate) fn aligned(length: usize) -> BytesMut {
+    let mut buffer = BytesMut::zeroed(length + ALIGNMENT);
     let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
-    (buffer, start)
+    buffer.truncate(start + length);
+    buffer.split_off(start)
+}
+
+/// Copies data into a buffer for direct I/O.
+pub(crate) fn aligned_copy(data: &[u8]) -> BytesMut {
+    let mut buffer = aligned(data.len());
+    buffer.copy_from_slice(data);
+    buffer
 }
 
 /// Whether a request consists of whole blocks, as direct I/O requires.
@@ -254,17 +262,14 @@ pub(crate) fn is_block_aligned(offset: u64, length: u64) -> bool {
 
 /// Reads exactly `length` bytes, bypassing the page cache.
 pub(crate) fn read_exact_at(file: &File, length: usize, offset: u64) -> io::Result<Bytes> {
-    let (mut buffer, start) = aligned(length);
-    file.read_exact_at(&mut buffer[start..start + length], offset)?;
-    Ok(Bytes::from(buffer).slice(start..start + length))
+    let mut buffer = aligned(length);
+    file.read_exact_at(&mut buffer, offset)?;
+    Ok(buffer.freeze())
 }
 
 /// Writes all of `data`, bypassing the page cache.
 pub(crate) fn write_all_at(file: &File, data: &[u8], offset: u64) -> io::Result<()> {
-    let (mut buffer, start) = aligned(data.len());
-    let place = &mut buffer[start..start + data.len()];
-    place.copy_from_slice(data);
-    file.write_all_at(place, offset)
+    file.write_all_at(&aligned_copy(data), offset)
 }
 
 // Public paths of earlier releases.
@@ -319,9 +324,9 @@ mod tests {
     #[test]
     fn direct_io_buffer_is_aligned() {
         for length in [0, 512, 4096, 65_536] {
-            let (buffer, start) = aligned(length);
-            assert_eq!(buffer[start..].as_ptr().addr() % ALIGNMENT, 0);
-            assert!(buffer.len() >= start + length);
+            let buffer = aligned(length);
+            assert_eq!(buffer.as_ptr().addr() % ALIGNMENT, 0);
+            assert_eq!(buffer.len(), length);
         }
     }
 }

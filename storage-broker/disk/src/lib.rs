@@ -7,6 +7,7 @@
 //! | `on_demand` | Connections that stay open only while they are used |
 //! | `latency` | Recent WRITE latencies |
 //! | `xdr` | Bounded XDR decoding |
+//! | `aio` | Linux AIO |
 //! | `device` | Whole block devices: identity, exclusive access, direct I/O |
 //! | `tls` | RPC-with-TLS: probe, handshake, trust |
 //! | `relay` | Reaches a server through another node |
@@ -24,8 +25,7 @@
 //! Confined monitors link this crate, so nothing in it listens for connections. The embedded NFS server reuses [`xdr`],
 //! [`nfs::record`] and [`tls::starttls`].
 
-#![forbid(unsafe_code)]
-
+pub mod aio;
 pub mod backed;
 mod compat;
 pub mod device;

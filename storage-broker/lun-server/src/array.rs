@@ -5,7 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use cluster_model::storage::lun::HostKey;
-use lun_layout::Device;
+use lun_layout::{Buffer, Device};
+use storage_disk::aio::Queue;
 
 use crate::error::ServerError;
 
@@ -52,6 +53,11 @@ pub trait Array: Device {
 
     /// Whether the volume's address now leads to another device node, as after a new iSCSI login.
     fn is_replaced(&self) -> bool;
+
+    /// Returns the device's queue for asynchronous I/O, without blocking. Without one, every request takes a thread.
+    fn queue(&self) -> Option<Arc<Queue<Buffer>>> {
+        None
+    }
 }
 
 /// Opens a LUN for a server.

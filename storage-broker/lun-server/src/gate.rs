@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use host_util::lock::MutexExt;
-use lun_layout::Device;
+use lun_layout::{Buffer, Device};
+use storage_disk::aio::{Direction, Queue};
 use tokio::sync::Notify;
 
 use crate::array::Array;
@@ -138,33 +139,69 @@ impl Gate {
     }
 
     fn pass<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let settle = {
-            let mut state = self.state.locked();
-            if !state.is_open && !self.runtime.omits(Safeguard::GateRefuses) {
-                return Err(io::Error::other("this host is registering with the LUN"));
-            }
-            state.writes += 1;
-            state.settle
-        };
-        let began = self.runtime.now();
+        let (settle, began) = (self.admit()?, self.runtime.now());
         let result = write();
-        let has_failed = match &result {
-            Err(error) if is_conflict(error) => {
+        let settling = self.begin_settling(began, result.as_ref().err());
+        if settling.is_some() {
+            self.runtime.sleep_blocking(settle);
+        }
+        self.end(settling);
+        result
+    }
+
+    /// Like [`Device::write_at`], without a thread. The gate never drains if the caller drops this future.
+    pub(crate) async fn write_queued(
+        self: Arc<Gate>,
+        queue: &Queue<Buffer>,
+        data: Buffer,
+        offset: u64,
+    ) -> io::Result<()> {
+        let (settle, began) = (self.admit()?, self.runtime.now());
+        // The guard keeps the device locked, even if the runtime shuts down.
+        let result = queue
+            .transfer(Direction::Write, data, offset, self.clone())
+            .await;
+        let settling = self.begin_settling(began, result.as_ref().err());
+        if settling.is_some() {
+            self.runtime.sleep(settle).await;
+        }
+        self.end(settling);
+        result.map(drop)
+    }
+
+    /// Counts a write, and returns the settle time.
+    fn admit(&self) -> io::Result<Duration> {
+        let mut state = self.state.locked();
+        if !state.is_open && !self.runtime.omits(Safeguard::GateRefuses) {
+            return Err(io::Error::other("this host is registering with the LUN"));
+        }
+        state.writes += 1;
+        Ok(state.settle)
+    }
+
+    /// Decides whether a write that the kernel has reported must settle. If so, returns its share of `settling`.
+    fn begin_settling(&self, began: Instant, error: Option<&io::Error>) -> Option<usize> {
+        let has_failed = match error {
+            Some(error) if is_conflict(error) => {
                 self.close();
                 false
             }
-            Err(error) => error.kind() != io::ErrorKind::StorageFull,
-            Ok(_) => false,
+            Some(error) => error.kind() != io::ErrorKind::StorageFull,
+            None => false,
         };
         // The next write to the same place may follow at once, so no copy of this one may land after the report.
-        if has_failed || self.may_have_repeated(began) {
+        (has_failed || self.may_have_repeated(began)).then(|| {
             let answered = usize::from(!has_failed);
             self.count(|state| state.settling += answered);
-            self.runtime.sleep_blocking(settle);
-            self.count(|state| state.settling -= answered);
-        }
-        self.count(|state| state.writes -= 1);
-        result
+            answered
+        })
+    }
+
+    fn end(&self, settling: Option<usize>) {
+        self.count(|state| {
+            state.settling -= settling.unwrap_or(0);
+            state.writes -= 1;
+        });
     }
 }
 

@@ -5,16 +5,20 @@ use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cluster_model::storage::lun::HostKey;
-use lun_layout::{Device, DirectFile, Identity, Lun, LunError, SCRATCH_OFFSET};
+use lun_layout::{Buffer, Device, DirectFile, Identity, Lun, LunError, SCRATCH_OFFSET};
+use storage_disk::aio::Queue;
 use storage_disk::device::{self, DeviceError};
 use storage_disk::volume::{LunUrl, device_id};
 
 use crate::array::{Array, Attach, Registrations};
 use crate::error::{Result, ServerError};
 use crate::scsi::{ScsiPath, discard, is_conflict};
+
+/// The limit on one LUN's asynchronous requests in the kernel. The default `fs.aio-max-nr` allows 64 such queues.
+const QUEUE_DEPTH: usize = 1024;
 
 /// A volume's device on this host.
 #[derive(Clone, Debug)]
@@ -49,7 +53,9 @@ pub struct Inspected {
 struct ForeignPath(String);
 
 struct OpenDevice {
-    data: DirectFile,
+    data: Arc<DirectFile>,
+    /// Started at the first use.
+    queue: OnceLock<Option<Arc<Queue<Buffer>>>>,
     path: PathBuf,
     metadata: Metadata,
     /// The identifier that the paths had when the device was opened.
@@ -154,7 +160,8 @@ impl HostDevice {
         }
         let paths = scsi_paths(&metadata);
         Ok(OpenDevice {
-            data: DirectFile::new(file).map_err(failed)?,
+            data: Arc::new(DirectFile::new(file).map_err(failed)?),
+            queue: OnceLock::new(),
             path: path.clone(),
             metadata,
             wwid: paths.iter().find_map(|it| attribute(it, "device/wwid")),
@@ -335,6 +342,11 @@ impl Array for OpenDevice {
 
     fn is_replaced(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|now| !is_same(&self.metadata, &now))
+    }
+
+    fn queue(&self) -> Option<Arc<Queue<Buffer>>> {
+        let start = || Queue::start(self.data.clone(), QUEUE_DEPTH).map(Arc::new);
+        self.queue.get_or_init(start).clone()
     }
 }
 

@@ -4,6 +4,7 @@ mod duties;
 mod files;
 mod liveness;
 mod locks;
+mod queued;
 mod readers;
 mod trims;
 mod unmap;
@@ -26,7 +27,7 @@ use crate::gate::Gate;
 use crate::ledger::{Ledger, View};
 use crate::runtime::{Runtime, Safeguard};
 
-/// The limit on requests in the kernel. It leaves threads for other volumes while this one hangs.
+/// The limit on blocking requests, such as allocations and flushes. It leaves threads for other volumes while this one hangs.
 const THREADS_MAX: usize = 96;
 /// The same for probes and heartbeats, which must not wait for those threads.
 const URGENT_THREADS_MAX: usize = 16;

@@ -3,6 +3,7 @@
 //! A slot is durably zero before it gets a block. Its data and its entry may then reach the disk in either order, since
 //! one without the other reads as the hole that was there before. A first write thus needs no flush of its own.
 
+mod in_place;
 mod trim;
 
 use std::ops::Range;
@@ -12,6 +13,7 @@ use std::sync::{Mutex, PoisonError, RwLock};
 use host_util::lock::{MutexExt, RwLockExt};
 use uuid::Uuid;
 
+use self::in_place::Overwrites;
 use self::trim::Trims;
 use crate::chain::Chain;
 use crate::device::Buffer;
@@ -100,6 +102,7 @@ pub struct Writer {
     map: Mutex<BlockMap>,
     /// A write of part of a sector holds this exclusively, because it rewrites the rest of that sector.
     sectors: RwLock<()>,
+    overwrites: Overwrites,
     /// Set before a block is mapped, and cleared once its entry is on the device. Changed only under `tail`.
     has_unsaved_entries: AtomicBool,
     /// Never locked during I/O.
@@ -142,6 +145,7 @@ impl Writer {
             tail: tail.into(),
             map: map.into(),
             sectors: RwLock::default(),
+            overwrites: Overwrites::default(),
             has_unsaved_entries: AtomicBool::new(false),
             trims: Mutex::default(),
             bypass,
@@ -273,6 +277,7 @@ impl Writer {
             .filter(|it| !it.is_empty())
         {
             let _exclusive = self.sectors.write_locked();
+            self.await_overwrites();
             let offset = edge.start - edge.start % sector_bytes;
             let mut sector = Buffer::zeroed(sector_bytes as usize);
             device.read_at(&mut sector, offset)?;

@@ -70,7 +70,7 @@ impl Array {
             Command::new("cc")
                 .args(["-shared", "-fPIC", "-o"])
                 .args([array.file("initiator.so"), source])
-                .arg("-ldl"),
+                .args(["-ldl", "-pthread"]),
         );
         array.listen();
         array

@@ -68,7 +68,7 @@ const EVERY: [c_long; 34] = [
 ];
 
 /// Additional calls for the process: files, events and sockets.
-const PROCESS: [c_long; 59] = [
+const PROCESS: [c_long; 63] = [
     libc::SYS_accept4,
     libc::SYS_bind,
     libc::SYS_clone3,
@@ -97,6 +97,10 @@ const PROCESS: [c_long; 59] = [
     libc::SYS_getsockname,
     libc::SYS_getsockopt,
     libc::SYS_getuid,
+    libc::SYS_io_destroy,
+    libc::SYS_io_getevents,
+    libc::SYS_io_setup,
+    libc::SYS_io_submit,
     libc::SYS_listen,
     libc::SYS_lseek,
     libc::SYS_membarrier,

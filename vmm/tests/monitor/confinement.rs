@@ -327,4 +327,12 @@ fn the_attacker() {
         0
     );
     std::thread::spawn(|| ()).join().unwrap();
+    for number in [
+        libc::SYS_io_setup,
+        libc::SYS_io_submit,
+        libc::SYS_io_getevents,
+        libc::SYS_io_destroy,
+    ] {
+        assert_ne!(call(number, [0; 4]), libc::EPERM);
+    }
 }

@@ -1,6 +1,7 @@
-//! A disk in a local directory or on a block device, accessed with `pread`, `pwrite` and `fdatasync` on blocking threads.
+//! A disk in a local directory or on a block device.
 //!
-//! A file uses the page cache, and a device bypasses it: see [`crate::device`].
+//! A file uses the page cache, and a device bypasses it: see [`crate::device`]. Linux AIO is synchronous through the page
+//! cache, so only the reads and writes of a device use it. All other calls run on blocking threads.
 //!
 //! No server enforces fencing here. Only the Raft log, the lease deadline and, for class `time`, the watchdog keep two nodes from
 //! writing to one disk.
@@ -11,12 +12,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use cluster_model::ids::Token;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
@@ -27,6 +28,7 @@ use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, RekeyError, check_range, open_beneath,
 };
+use crate::aio::{Direction, Queue};
 use crate::device;
 use crate::latency::LatencyHistogram;
 use crate::nfs::IN_FLIGHT_MAX;
@@ -87,6 +89,8 @@ pub struct LocalDisk {
     is_device: bool,
     held: watch::Sender<bool>,
     status: watch::Sender<DiskStatus>,
+    /// Started at the first request, so that its thread inherits the sandbox.
+    queue: OnceLock<Option<Queue<BytesMut>>>,
     /// Limits the blocking threads in use.
     threads: Semaphore,
     /// The runtime that provides them; `None` for each caller's own.
@@ -193,6 +197,7 @@ impl LocalDisk {
                 state: DiskState::Ready,
                 token: spec.token,
             }),
+            queue: OnceLock::new(),
             threads: Semaphore::new(IN_FLIGHT_MAX),
             runtime: None,
             counters: Arc::default(),
@@ -240,11 +245,50 @@ impl LocalDisk {
         });
     }
 
-    /// Marks a request as in flight, unless the disk is held. Counting comes first, so that a concurrent `hold` cannot
+    /// Marks a request as in flight once the disk is not held. Counting comes first, so that a concurrent `hold` cannot
     /// miss it.
-    fn begin(&self, counted: Arc<PendingRequest>) -> Option<InFlight> {
-        let in_flight = InFlight::new(counted);
-        (!self.is_held()).then_some(in_flight)
+    async fn begin(&self, counted: &Arc<PendingRequest>) -> InFlight {
+        loop {
+            let _ = self.held.subscribe().wait_for(|held| !held).await;
+            let in_flight = InFlight::new(counted.clone());
+            if !self.is_held() {
+                return in_flight;
+            }
+        }
+    }
+
+    /// Returns a device's queue. A guarded disk has none, because a write could wait in it after the guard's consent.
+    fn queue(&self) -> Option<&Queue<BytesMut>> {
+        if !self.is_device || self.guard.is_some() {
+            return None;
+        }
+        let start = || Queue::start(self.file.clone(), IN_FLIGHT_MAX);
+        self.queue.get_or_init(start).as_ref()
+    }
+
+    /// Like [`LocalDisk::run`], for a read or write without a thread.
+    async fn transfer(
+        &self,
+        queue: &Queue<BytesMut>,
+        counted: Arc<PendingRequest>,
+        offset: u64,
+        buffer: impl Fn() -> BytesMut + Send + Sync,
+    ) -> BytesMut {
+        let direction = if counted.is_write {
+            Direction::Write
+        } else {
+            Direction::Read
+        };
+        loop {
+            let in_flight = self.begin(&counted).await;
+            match queue.transfer(direction, buffer(), offset, in_flight).await {
+                Ok(buffer) => {
+                    self.set_state(DiskState::Ready);
+                    return buffer;
+                }
+                Err(error) => self.stall(error).await,
+            }
+        }
     }
 
     /// Runs an operation once the disk is not held, and retries it after I/O errors such as a full file system.
@@ -254,10 +298,7 @@ impl LocalDisk {
         operation: impl Fn(&File) -> io::Result<T> + Clone + Send + 'static,
     ) -> Result<T, DiskError> {
         loop {
-            let _ = self.held.subscribe().wait_for(|held| !held).await;
-            let Some(in_flight) = self.begin(counted.clone()) else {
-                continue;
-            };
+            let in_flight = self.begin(&counted).await;
             let guard = self.guard.clone().filter(|_| counted.is_write);
             let operation = operation.clone();
             let guarded = move |file: &File| match &guard {
@@ -271,21 +312,25 @@ impl LocalDisk {
                     self.set_state(DiskState::Ready);
                     return Ok(value);
                 }
-                Err(error) => {
-                    let reason = match error.kind() {
-                        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                            "the file system is full: I/O resumes automatically when it has free space".to_owned()
-                        }
-                        _ => format!("{error}; I/O resumes when the error clears"),
-                    };
-                    self.set_state(DiskState::Stalled {
-                        reason,
-                        unpromised: false,
-                    });
-                    tokio::time::sleep(STALL_PAUSE).await;
-                }
+                Err(error) => self.stall(error).await,
             }
         }
+    }
+
+    /// Reports an I/O error, and waits until the next attempt is due.
+    async fn stall(&self, error: io::Error) {
+        let reason = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                "the file system is full: I/O resumes automatically when it has free space"
+                    .to_owned()
+            }
+            _ => format!("{error}; I/O resumes when the error clears"),
+        };
+        self.set_state(DiskState::Stalled {
+            reason,
+            unpromised: false,
+        });
+        tokio::time::sleep(STALL_PAUSE).await;
     }
 
     async fn once<T: Send + 'static>(
@@ -370,7 +415,13 @@ impl Disk for LocalDisk {
             file.read_exact_at(&mut data, offset)?;
             Ok(Bytes::from(data))
         };
-        let data = self.run(counted, read).await?;
+        let data = match self.queue() {
+            Some(queue) => {
+                let buffer = || device::aligned(length as usize);
+                self.transfer(queue, counted, offset, buffer).await.freeze()
+            }
+            None => self.run(counted, read).await?,
+        };
         self.read_bytes.fetch_add(length.into(), Ordering::Relaxed);
         Ok(data)
     }
@@ -381,14 +432,19 @@ impl Disk for LocalDisk {
         let counted = PendingRequest::new(&self.counters, true);
         let began = Instant::now();
         let is_device = self.is_device;
-        let write = move |file: &File| {
-            if is_device {
-                device::write_all_at(file, &data, offset)
-            } else {
-                file.write_all_at(&data, offset)
-            }
-        };
-        self.run(counted, write).await?;
+        if let Some(queue) = self.queue() {
+            let buffer = || device::aligned_copy(&data);
+            self.transfer(queue, counted, offset, buffer).await;
+        } else {
+            let write = move |file: &File| {
+                if is_device {
+                    device::write_all_at(file, &data, offset)
+                } else {
+                    file.write_all_at(&data, offset)
+                }
+            };
+            self.run(counted, write).await?;
+        }
         self.latency.record(Instant::now(), began.elapsed());
         self.written_bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())

@@ -1,5 +1,6 @@
 //! Executes the requests of clients.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -97,13 +98,12 @@ impl Session {
                 length,
                 is_guest,
             } => {
-                let read = self.read_data(
-                    slot(target.file),
-                    target,
-                    (offset, length as usize),
-                    is_guest,
-                );
-                *data = Some(read.await?);
+                let (slot, range) = (slot(target.file), (offset, length as usize));
+                if is_guest && let Some(read) = self.read_queued(&slot, target, range).await {
+                    *data = Some(read?);
+                } else {
+                    *data = Some(self.read_data(slot, target, range, is_guest).await?);
+                }
             }
             Request::NextData {
                 target,
@@ -263,9 +263,13 @@ impl Session {
                 self.hold(slot, target, Some(IO_PATIENCE)).await?,
                 self.pool.remaining(),
             );
+            let (file, unwritten) = match self.write_queued(file, offset, data).await {
+                ControlFlow::Break(written) => return Ok(written?),
+                ControlFlow::Continue(request) => request,
+            };
             let written;
             (written, data) = self
-                .work(move |_| Ok((file.write_at(&data, offset), data)))
+                .work(move |_| Ok((file.write_at(&unwritten, offset), unwritten)))
                 .await?;
             if self.pool.remaining() < remaining {
                 self.pool_shrank.notify_one();

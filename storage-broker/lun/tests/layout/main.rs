@@ -4,6 +4,7 @@ mod array;
 mod crashes;
 mod damage;
 mod files;
+mod in_place;
 mod labels;
 mod trims;
 

@@ -13,6 +13,7 @@
 #include <limits.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
+#include <pthread.h>
 #include <scsi/sg.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -22,6 +23,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/eventfd.h>
 #include <sys/mount.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
@@ -29,6 +31,8 @@
 #include <sys/syscall.h>
 #include <sys/un.h>
 #include <unistd.h>
+/* This includes linux/fs.h, which must follow sys/mount.h. */
+#include <linux/aio_abi.h>
 
 /* Open nodes move to descriptors from here on, because a filter can tell them apart only by their numbers. */
 #define FIRST_NODE_FD 900
@@ -157,8 +161,53 @@ static long pass_through(int node, sg_io_hdr_t *header) {
     return 0;
 }
 
-static long emulate(int call, int node, long second, long third, long fourth) {
+/* An AIO context is the address of a pipe for its events. Each request runs on its own thread. */
+struct job {
+    int *context;
+    struct iocb block;
+};
+
+static void *run_job(void *argument) {
+    struct job *job = argument;
+    struct iocb *it = &job->block;
+    bool writes = it->aio_lio_opcode == IOCB_CMD_PWRITE;
+    struct io_event event = {.data = it->aio_data};
+    if (it->aio_fildes >= FIRST_NODE_FD)
+        event.res = block_io(it->aio_fildes, writes ? WRITE_16 : READ_16, (void *)it->aio_buf, it->aio_offset, it->aio_nbytes);
+    else if ((event.res = syscall(writes ? SYS_pwrite64 : SYS_pread64, it->aio_fildes, it->aio_buf, it->aio_nbytes, it->aio_offset)) < 0)
+        event.res = -errno;
+    /* The broker may close its eventfd as soon as it has the event. */
+    int done = fcntl(it->aio_resfd, F_DUPFD_CLOEXEC, 0);
+    if (write(job->context[1], &event, sizeof event) < 0 || eventfd_write(done, 1)) err(1, "mock array: cannot report an event");
+    close(done);
+    free(job);
+    return NULL;
+}
+
+/* Accepts only the first request of a call, as the kernel may. */
+static long submit(int *context, struct iocb **blocks) {
+    pthread_t thread;
+    struct job *job = malloc(sizeof *job);
+    *job = (struct job){context, *blocks[0]};
+    if (pthread_create(&thread, NULL, run_job, job)) errx(1, "mock array: cannot start a thread");
+    pthread_detach(thread);
+    return 1;
+}
+
+static long emulate(int call, long first, long second, long third, long fourth) {
+    int node = first, *context = (int *)first;
     switch (call) {
+    case SYS_io_setup: return pipe2(*(int **)second = malloc(2 * sizeof(int)), O_CLOEXEC | O_NONBLOCK) ? -errno : 0;
+    case SYS_io_submit: return submit(context, (struct iocb **)third);
+    case SYS_io_getevents: {
+        ssize_t bytes = read(context[0], (void *)fourth, third * sizeof(struct io_event));
+        return bytes < 0 ? 0 : bytes / sizeof(struct io_event);
+    }
+    case SYS_io_destroy:
+        close(context[0]);
+        close(context[1]);
+        free(context);
+        return 0;
     case SYS_pread64: return block_io(node, READ_16, (void *)second, fourth, third);
     case SYS_pwrite64: return block_io(node, WRITE_16, (void *)second, fourth, third);
     case SYS_fallocate: return block_io(node, WRITE_SAME_16, NULL, third, fourth);
@@ -187,6 +236,7 @@ __attribute__((constructor)) static void start(void) {
 #define TRAP(call) BPF_JUMP(BPF_JMP | BPF_JEQ, SYS_##call, 0, 1), BPF_STMT(BPF_RET, SECCOMP_RET_TRAP)
 #define ALLOW BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW)
     struct sock_filter filter[] = {
+        LOAD(nr), TRAP(io_setup), TRAP(io_submit), TRAP(io_getevents), TRAP(io_destroy),
         LOAD(args[0]), BPF_JUMP(BPF_JMP | BPF_JGE, FIRST_NODE_FD, 1, 0), ALLOW,
         LOAD(nr), TRAP(pread64), TRAP(pwrite64), TRAP(fallocate), TRAP(fdatasync), TRAP(ioctl), ALLOW,
     };
