@@ -19,6 +19,9 @@ use tokio::sync::oneshot;
 pub use self::context::Direction;
 use self::context::{Context, Request};
 
+/// The limit on one disk's requests in flight: the size of a virtio queue.
+pub(crate) const DISK_DEPTH: usize = 256;
+
 /// The requests for one file, with buffers of type `B`. Its thread ends when it is dropped and all requests have ended.
 pub struct Queue<B> {
     file: Arc<dyn AsFd + Send + Sync>,

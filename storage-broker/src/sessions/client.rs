@@ -35,8 +35,8 @@ use super::slot::{Access, Slot, Writer};
 
 /// The limit on the memory of one connection's requests and unsent replies, in KiB.
 const PENDING_KIB_MAX: u32 = 64 << 10;
-/// The cost of a request without data, which limits their number.
-const REQUEST_KIB: u32 = 256;
+/// The cost of a request without data, which limits their number. A disk's 256 requests fit with 32 MiB of data.
+const REQUEST_KIB: u32 = 128;
 /// The limit on one connection's files and drafts. The broker's operations use one or two.
 const FILES_MAX: usize = 64;
 

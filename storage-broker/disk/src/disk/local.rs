@@ -28,7 +28,7 @@ use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, RekeyError, check_range, open_beneath,
 };
-use crate::aio::{Direction, Queue};
+use crate::aio::{DISK_DEPTH, Direction, Queue};
 use crate::device;
 use crate::latency::LatencyHistogram;
 use crate::nfs::IN_FLIGHT_MAX;
@@ -262,7 +262,7 @@ impl LocalDisk {
         if !self.is_device || self.guard.is_some() {
             return None;
         }
-        let start = || Queue::start(self.file.clone(), IN_FLIGHT_MAX);
+        let start = || Queue::start(self.file.clone(), DISK_DEPTH);
         self.queue.get_or_init(start).as_ref()
     }
 

@@ -13,10 +13,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::wire::{self, Answer, Failure, Frame, REPLY_BYTES_MAX, Reply, Request};
+use crate::aio::DISK_DEPTH;
 use crate::tls::{ReadHalf, Stream};
-
-/// The limit on unanswered calls. Further ones wait.
-const CALLS_MAX: usize = 64;
 
 /// A call without a successful reply.
 #[derive(Debug)]
@@ -81,7 +79,7 @@ impl Connection {
                 closed: None,
                 has_lost_writes: false,
             })),
-            room: Arc::new(Semaphore::new(CALLS_MAX)),
+            room: Arc::new(Semaphore::new(DISK_DEPTH)),
             stop: CancellationToken::new(),
         };
         let (calls, stop) = (connection.calls.clone(), connection.stop.clone());

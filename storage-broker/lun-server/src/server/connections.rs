@@ -21,8 +21,8 @@ use crate::session::Slot;
 
 /// The limit on the memory of one connection's requests and unsent replies, in KiB.
 const PENDING_KIB_MAX: u32 = 64 << 10;
-/// The cost of a request without data, which limits their number.
-const REQUEST_KIB: u32 = 256;
+/// The cost of a request without data, which limits their number. A disk's 256 requests fit with 32 MiB of data.
+const REQUEST_KIB: u32 = 128;
 /// The longest wait for a session. It is shorter than a disk's call timeout, which would cost a re-key.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval of the frames that show a client that a map is loading.

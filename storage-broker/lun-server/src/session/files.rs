@@ -267,6 +267,7 @@ impl Session {
                 ControlFlow::Break(written) => return Ok(written?),
                 ControlFlow::Continue(request) => request,
             };
+            let _thread = slot.write_threads.0.acquire().await;
             let written;
             (written, data) = self
                 .work(move |_| Ok((file.write_at(&unwritten, offset), unwritten)))

@@ -9,7 +9,7 @@ use cluster_model::{LogIndex, Token};
 use host_util::lock::MutexExt;
 use lun_layout::{Segment, Writer};
 use storage_disk::lun::wire::{Failure, Target};
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, Semaphore};
 
 use super::Session;
 use super::readers::SharedMap;
@@ -21,6 +21,8 @@ use crate::runtime::Safeguard;
 const EXPEL_AFTER: Duration = Duration::from_secs(3);
 /// The longest wait for a holder that is being evicted, in addition to the settle time.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
+/// The limit on one file's blocking writes. They may all wait for one allocation, and must leave threads for other files.
+const WRITE_THREADS_MAX: usize = 64;
 
 /// This host's state of one file.
 #[derive(Default)]
@@ -31,6 +33,16 @@ pub(crate) struct Slot {
     pub(super) had_client: AtomicBool,
     /// The holder's entry and the token with which this host is waiting, and the start of that wait.
     waiting: Mutex<Option<((LogIndex, Token), Instant)>>,
+    pub(super) write_threads: WriteThreads,
+}
+
+/// A file's share of the session's threads.
+pub(super) struct WriteThreads(pub(super) Semaphore);
+
+impl Default for WriteThreads {
+    fn default() -> WriteThreads {
+        WriteThreads(Semaphore::new(WRITE_THREADS_MAX))
+    }
 }
 
 #[derive(Default)]

@@ -359,6 +359,37 @@ async fn lun_mock_array() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_disks_writes_reach_the_array_together() {
+    // More than a session has threads.
+    const WRITES: u8 = 128;
+    let array = Array::start(&HOSTS, &[("lun", 2 << 30)]);
+    let urls = HOSTS.map(|host| vec![format!("lun:/dev/mock/{host}/lun")]);
+    let (mut luns, mut broker) = (Luns::new(urls, Target::Mock(array)), Daemon::start().await);
+    luns.certify(&mut broker).await;
+    let Target::Mock(array) = &luns.target else {
+        unreachable!()
+    };
+    let [place, _] = luns.places();
+    let url = &place.old_host;
+    broker.create(url, place.path, 8 << 20, 1).await.unwrap();
+    let disk = cases::open(url, &place, 1, 1).await;
+    disk.write(0, vec![0xff; 1 << 20].into()).await.unwrap();
+
+    array.hang_at_write("n1", 0);
+    let mut writes = tokio::task::JoinSet::new();
+    for at in 0..WRITES {
+        let (disk, offset) = (disk.clone(), u64::from(at) * 4096);
+        writes.spawn(async move { disk.write(offset, vec![at; 4096].into()).await.unwrap() });
+    }
+    let arrived = || Ok((array.writes("n1").queued >= u64::from(WRITES)).then_some(()));
+    wait_until_blocking("all writes", arrived).unwrap();
+    array.release("n1");
+    writes.join_all().await;
+    let data = disk.read(0, u32::from(WRITES) * 4096).await.unwrap();
+    assert!(data.iter().step_by(4096).copied().eq(0..WRITES));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dev_mock_array() {
     let array = Array::start(&HOSTS, &[("disk", 64 << 20), ("neighbor", 64 << 20)]);
     let url = |host, name| format!("dev:/dev/mock/{host}/{name}?fence=scsi-pr");
