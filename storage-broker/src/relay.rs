@@ -17,6 +17,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use socket2::{SockRef, TcpKeepalive};
 use storage_disk::dialer::Dialer;
+use storage_disk::lun::channel::Channel;
 use storage_disk::lun::wire;
 use storage_disk::relay::{ALPN, NAME, REQUEST_BYTES, TICKET_BYTES, Ticket};
 use storage_disk::tls::{Stream, provider};
@@ -269,13 +270,13 @@ async fn forward(
                 copied.await.map(drop)
             }
             Server::Lun(lun, protocol) => {
-                let serving = lun.serve(wire::transport(client, protocol));
+                let serving = lun.serve_channel(open_channel(client, protocol).await?);
                 // A connection must not keep a detached LUN's server alive.
                 drop(lun);
                 serving.await
             }
             Server::Sessions(server, protocol) => {
-                let serving = server.serve(wire::transport(client, protocol));
+                let serving = server.serve(open_channel(client, protocol).await?);
                 drop(server);
                 serving.await
             }
@@ -285,6 +286,10 @@ async fn forward(
         served = served => served,
         _ = withdrawn => Ok(()),
     }
+}
+
+async fn open_channel(client: Stream, protocol: u16) -> io::Result<Channel> {
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, Channel::accept(client, protocol)).await?
 }
 
 enum Server {
@@ -316,7 +321,9 @@ async fn establish(
     let connected = match &host {
         Some(url) if url.parse::<VolumeAddress>().is_ok() => {
             match (luns.get(url), luns.sessions.locked().get(url)) {
-                _ if ![wire::LOCAL, wire::REMOTE].contains(&port) => Err("unknown protocol".into()),
+                _ if ![wire::LOCAL, wire::REMOTE, wire::UNIX].contains(&port) => {
+                    Err("unknown protocol".into())
+                }
                 (Some(lun), _) => Ok(Server::Lun(lun, port)),
                 (_, Some(server)) => Ok(Server::Sessions(server.clone(), port)),
                 (None, None) => Err("its node has not attached the volume".to_owned()),

@@ -26,7 +26,7 @@ use host_util::lock::MutexExt;
 use proto::broker::{Account, account::Secret};
 use session_store::{Storage, StoreError};
 use smb_store::{SmbConfig, SmbSecret};
-use storage_disk::tls::Stream;
+use storage_disk::lun::channel::Channel;
 use storage_disk::volume::SessionUrl;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
@@ -129,10 +129,10 @@ impl SessionServer {
     /// Answers the requests of one client until it disconnects.
     pub(crate) fn serve(
         &self,
-        stream: Stream,
+        channel: Channel,
     ) -> impl Future<Output = std::io::Result<()>> + use<> {
         *self.last_client.locked() = Instant::now();
-        client::serve(self.shared.clone(), stream)
+        client::serve(self.shared.clone(), channel)
     }
 }
 

@@ -9,7 +9,6 @@
 //! still be copied for the replay log. QEMU's libblkio driver would keep the block layer, but Debian 12's QEMU 10
 //! lacks it.
 
-mod socket;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -28,11 +27,11 @@ use host_util::lock::MutexExt;
 use monitor_core::hypervisor::{Disk, DrainError, RekeyError, WatchedDisk};
 use nbd::Export;
 use storage_disk::disk::{DiskError, Drained, Extent, ProbeError};
+use storage_disk::socket::Socket;
+pub use storage_disk::socket::socket_pair;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::socket::Socket;
-pub use self::socket::socket_pair;
 pub use self::thread::DiskThread;
 use self::write_queue::WriteQueue;
 use crate::nvram::Nvram;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nfs3_types::{mount as mount3, nfs3};
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::lun::channel::Channel;
 use crate::lun::wire;
 use crate::relay::{Relay, RelayError};
 use crate::tls::starttls::Answer;
@@ -166,11 +167,29 @@ impl Dialer {
     }
 
     /// Connects to the broker that serves a LUN.
-    pub(crate) async fn connect_to_lun(&self, relay: &Relay) -> Result<Stream, RelayError> {
+    pub(crate) async fn connect_to_lun(&self, relay: &Relay) -> Result<Channel, RelayError> {
         let is_local = relay.address.ip() == Ipv4Addr::LOCALHOST;
+        if is_local && let Some(channel) = self.connect_unix(relay).await? {
+            return Ok(channel);
+        }
         let protocol = if is_local { wire::LOCAL } else { wire::REMOTE };
         let stream = self.ask_relay(relay, protocol).await?;
-        Ok(wire::transport(stream, protocol))
+        Ok(wire::transport(stream, protocol).into())
+    }
+
+    /// Returns `None` if this host's broker cannot provide a Unix socket.
+    async fn connect_unix(&self, relay: &Relay) -> Result<Option<Channel>, RelayError> {
+        let stream = match self.ask_relay(relay, wire::UNIX).await {
+            // The broker may be older. Any other reason also applies to the next protocol, which reports it.
+            Err(RelayError::Refused { .. }) => return Ok(None),
+            stream => stream?,
+        };
+        let upgraded = tokio::time::timeout(self.connect_timeout, Channel::upgrade(stream)).await;
+        let upgraded = upgraded.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if let Err(error) = &upgraded {
+            tracing::warn!(%error, "cannot get a Unix socket from the storage broker; using TCP");
+        }
+        Ok(upgraded.ok())
     }
 
     async fn connect_through(

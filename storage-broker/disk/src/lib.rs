@@ -9,6 +9,7 @@
 //! | `xdr` | Bounded XDR decoding |
 //! | `aio` | Linux AIO |
 //! | `device` | Whole block devices: identity, exclusive access, direct I/O |
+//! | `socket` | Unix sockets that carry disk I/O |
 //! | `tls` | RPC-with-TLS: probe, handshake, trust |
 //! | `relay` | Reaches a server through another node |
 //! | `lun` | The protocol of a broker that serves a shared LUN, an SMB share or an RBD pool |
@@ -41,6 +42,7 @@ pub mod nfs;
 mod on_demand;
 pub mod relay;
 pub mod snapshot;
+pub mod socket;
 pub mod store;
 pub mod tls;
 pub mod volume;

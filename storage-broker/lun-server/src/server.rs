@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use cluster_model::storage::lun::HostKey;
 use host_util::lock::MutexExt;
 use lun_layout::{SEGMENT_BYTES, Segment};
+use storage_disk::lun::channel::Channel;
 use storage_disk::lun::wire::Failure;
 use storage_disk::tls::Stream;
 use tokio::sync::watch;
@@ -122,7 +123,15 @@ impl LunServer {
 
     /// Answers the requests of one client, until it disconnects or the server is dropped.
     pub fn serve(&self, stream: Stream) -> impl Future<Output = std::io::Result<()>> + use<> {
-        self.shared.clone().serve(stream)
+        self.serve_channel(stream.into())
+    }
+
+    /// Like [`LunServer::serve`], on any transport.
+    pub fn serve_channel(
+        &self,
+        channel: Channel,
+    ) -> impl Future<Output = std::io::Result<()>> + use<> {
+        self.shared.clone().serve(channel)
     }
 
     /// Opens a connection that needs no socket, for the simulation.

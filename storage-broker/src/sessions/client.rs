@@ -17,12 +17,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use host_util::lock::MutexExt;
 use session_store::{Draft, File, NewFile, PRIVATE_PREFIX, Session};
+use storage_disk::lun::channel::Channel;
 use storage_disk::lun::wire::{
     self, Answer, DATA_BYTES_MAX, Failure, FileInfo, Frame, REQUEST_BYTES_MAX, Reply, Request,
     Target,
 };
 use storage_disk::store::files::PrivatePath;
-use storage_disk::tls::Stream;
 use storage_disk::volume::DiskPath;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -73,7 +73,7 @@ struct Known {
     reader: tokio::sync::Mutex<Option<Arc<dyn File>>>,
 }
 
-pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()> {
+pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<()> {
     let client = Arc::new(Client {
         shared,
         opened: OnceLock::new(),
@@ -81,7 +81,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
         files: Mutex::default(),
         drafts: Mutex::default(),
     });
-    let (input, output) = stream.into_split();
+    let (input, output) = (channel.input, channel.output);
     let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
     let mut reads = JoinSet::new();
     let receive = async {
@@ -123,7 +123,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) -> io::Result<()>
     };
     tokio::select! {
         ended = receive => ended,
-        ended = wire::write_frames(output, queue) => ended,
+        ended = wire::send_frames(output, queue) => ended,
     }
 }
 

@@ -12,9 +12,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::channel::{Channel, Input};
 use super::wire::{self, Answer, Failure, Frame, REPLY_BYTES_MAX, Reply, Request};
 use crate::aio::DISK_DEPTH;
-use crate::tls::{ReadHalf, Stream};
 
 /// A call without a successful reply.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(crate) struct Turn(tokio::sync::OwnedSemaphorePermit);
 
 impl Connection {
     /// Starts the connection's task. It closes the connection if calls get no reply for `timeout`.
-    pub(crate) fn new(stream: Stream, timeout: Duration) -> Connection {
+    pub(crate) fn new(channel: Channel, timeout: Duration) -> Connection {
         let (frames, queue) = mpsc::unbounded_channel();
         let connection = Connection {
             frames,
@@ -83,11 +83,11 @@ impl Connection {
             stop: CancellationToken::new(),
         };
         let (calls, stop) = (connection.calls.clone(), connection.stop.clone());
-        let (input, output) = stream.into_split();
+        let (input, output) = (channel.input, channel.output);
         host_util::spawn(async move {
             let why = tokio::select! {
                 Err(error) = receive(input, &calls) => error.to_string(),
-                Err(error) = wire::write_frames(output, queue) => error.to_string(),
+                Err(error) = wire::send_frames(output, queue) => error.to_string(),
                 () = silence(&calls, timeout) => format!("no reply for {} s", timeout.as_secs()),
                 () = stop.cancelled() => return,
             };
@@ -197,7 +197,7 @@ impl Calls {
     }
 }
 
-async fn receive(input: ReadHalf, calls: &Mutex<Calls>) -> io::Result<()> {
+async fn receive(input: Input, calls: &Mutex<Calls>) -> io::Result<()> {
     let mut input = BufReader::with_capacity(16 << 10, input);
     loop {
         let frame = wire::read_message::<Reply>(&mut input, REPLY_BYTES_MAX).await?;

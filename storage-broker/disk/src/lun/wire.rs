@@ -15,7 +15,7 @@ use cluster_model::ids::Token;
 use cluster_model::storage::lun::LunFileId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
 use crate::heartbeat::HeartbeatSlot;
@@ -25,6 +25,8 @@ use crate::tls::{Stream, WriteHalf};
 pub const REMOTE: u16 = 1;
 /// The protocol within one host. TLS authenticates both sides and then ends, because nobody can intercept loopback.
 pub const LOCAL: u16 = 2;
+/// Like [`LOCAL`], but continues on a Unix socket. Release 0.3.0 and earlier refuse it.
+pub const UNIX: u16 = 3;
 
 /// The ID of a reply to no request. Like any reply, it restarts the client's timeout.
 pub const PROGRESS_ID: u64 = 0;
@@ -223,6 +225,14 @@ pub async fn read_message<M: DeserializeOwned>(
 /// Sends frames until their channel closes.
 pub async fn write_frames<M: Serialize, D: Deref<Target = [u8]>>(
     stream: WriteHalf,
+    frames: mpsc::UnboundedReceiver<Frame<M, D>>,
+) -> io::Result<()> {
+    send_frames(stream, frames).await
+}
+
+/// Like [`write_frames`], on any stream.
+pub async fn send_frames<M: Serialize, D: Deref<Target = [u8]>>(
+    stream: impl AsyncWrite + Unpin,
     mut frames: mpsc::UnboundedReceiver<Frame<M, D>>,
 ) -> io::Result<()> {
     let mut stream = BufWriter::with_capacity(64 << 10, stream);

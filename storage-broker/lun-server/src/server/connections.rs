@@ -10,8 +10,8 @@ use std::time::Duration;
 use cluster_model::storage::lun::LunFileId;
 use host_util::lock::MutexExt;
 use lun_layout::Buffer;
+use storage_disk::lun::channel::Channel;
 use storage_disk::lun::wire::{self, Answer, Frame, REQUEST_BYTES_MAX, Reply, Request};
-use storage_disk::tls::Stream;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -91,8 +91,8 @@ impl Connection {
 }
 
 impl Shared {
-    pub(super) async fn serve(self: Arc<Shared>, stream: Stream) -> io::Result<()> {
-        let (input, output) = stream.into_split();
+    pub(super) async fn serve(self: Arc<Shared>, channel: Channel) -> io::Result<()> {
+        let (input, output) = (channel.input, channel.output);
         let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
         // Dropping a request leaves its system call running, and that keeps its file locked.
         let mut requests = JoinSet::new();
@@ -130,8 +130,8 @@ impl Shared {
         };
         tokio::select! {
             ended = receive => ended,
-            ended = wire::write_frames(output, queue) => ended,
             () = connection.report_progress(&replies) => Ok(()),
+            ended = wire::send_frames(output, queue) => ended,
             () = self.stop.cancelled() => Ok(()),
         }
     }

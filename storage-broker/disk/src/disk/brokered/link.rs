@@ -87,7 +87,7 @@ pub(crate) async fn dial(
     let detached = "this node has not attached the volume yet; see: clusterctl volume list";
     let route = route.ok_or_else(|| Failure::Unavailable(detached.into()))?;
     match dialer.connect_to_lun(route).await {
-        Ok(stream) => Ok(Connection::new(stream, call_timeout)),
+        Ok(channel) => Ok(Connection::new(channel, call_timeout)),
         Err(error) => Err(Failure::Unavailable(format!(
             "cannot reach the storage broker that serves the volume: {error}"
         ))),

@@ -1,4 +1,4 @@
-//! The monitor's end of a disk's connection to QEMU.
+//! A disk's Unix socket: between QEMU and a monitor, or between a monitor and its host's broker.
 //!
 //! Tokio always watches a socket for both input and free space. A Unix socket reports free space each time the peer reads a
 //! message, so every reply would wake the disk's thread once more. This type uses tokio's wrappers for pipes, which watch one
@@ -18,7 +18,7 @@ use tokio::net::unix::pipe;
 /// The send buffer of each end of a disk's connection. With the default, a 1 MiB request takes five wakeups.
 const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
-/// Creates a disk's connection to QEMU.
+/// Creates a disk's connection.
 pub fn socket_pair() -> io::Result<(UnixStream, UnixStream)> {
     let (near, far) = UnixStream::pair()?;
     for end in [&near, &far] {
@@ -31,7 +31,7 @@ pub fn socket_pair() -> io::Result<(UnixStream, UnixStream)> {
 
 /// A Unix socket that wakes its task only when the task can continue.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub struct Socket {
     reader: pipe::Receiver,
     writer: Writer,
 }
@@ -51,7 +51,7 @@ enum Writer {
 
 impl Socket {
     /// Registers a socket with the current runtime.
-    pub(super) fn new(socket: UnixStream) -> io::Result<Socket> {
+    pub fn new(socket: UnixStream) -> io::Result<Socket> {
         socket.set_nonblocking(true)?;
         Ok(Socket {
             writer: Writer::Unwatched(socket.try_clone()?),
