@@ -39,8 +39,12 @@ pub trait Device: Send + Sync {
 
 /// Memory that direct I/O can use without a copy.
 pub struct Buffer {
-    bytes: Vec<u8>,
-    start: usize,
+    memory: Memory,
+}
+
+enum Memory {
+    Heap { bytes: Vec<u8>, start: usize },
+    External(Box<dyn DerefMut<Target = [u8]> + Send + Sync>),
 }
 
 impl Buffer {
@@ -48,7 +52,17 @@ impl Buffer {
         let mut bytes = vec![0; length + PAGE_BYTES];
         let start = bytes.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
         bytes.truncate(start + length);
-        Buffer { bytes, start }
+        Buffer {
+            memory: Memory::Heap { bytes, start },
+        }
+    }
+
+    /// Wraps memory that starts at a page boundary.
+    pub fn external(memory: impl DerefMut<Target = [u8]> + Send + Sync + 'static) -> Buffer {
+        assert!(is_aligned(&memory));
+        Buffer {
+            memory: Memory::External(Box::new(memory)),
+        }
     }
 }
 
@@ -56,13 +70,19 @@ impl Deref for Buffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.bytes[self.start..]
+        match &self.memory {
+            Memory::Heap { bytes, start } => &bytes[*start..],
+            Memory::External(memory) => memory,
+        }
     }
 }
 
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.start..]
+        match &mut self.memory {
+            Memory::Heap { bytes, start } => &mut bytes[*start..],
+            Memory::External(memory) => memory,
+        }
     }
 }
 

@@ -81,19 +81,24 @@ pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<(
         files: Mutex::default(),
         drafts: Mutex::default(),
     });
-    let (input, output) = (channel.input, channel.output);
+    let (input, output, buffers) = (channel.input, channel.output, channel.buffers);
     let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
     let mut reads = JoinSet::new();
     let receive = async {
         let mut input = BufReader::with_capacity(16 << 10, input);
         let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
         loop {
-            let Frame { id, message, data } =
-                wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
+            let frame = wire::read_message::<Request>(&mut input, REQUEST_BYTES_MAX).await?;
+            let window = buffers.window_of(&frame)?;
+            let Frame {
+                mut id,
+                message,
+                data,
+            } = frame;
             let (bytes, is_read) = match message {
                 Request::Read { length, .. } => (DATA_BYTES_MAX.min(length as usize), true),
                 Request::Probe { .. } | Request::ReadHeartbeat(_) => (data, true),
-                _ => (data, false),
+                _ => (window.as_ref().map_or(data, |it| it.len()), false),
             };
             let room = room.clone();
             let room = room.acquire_many_owned(REQUEST_KIB + (bytes >> 10) as u32);
@@ -105,10 +110,18 @@ pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<(
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
+            // The storage's client signs or checksums the data, and may keep it after a failure, so it needs a copy.
+            if let Some(window) = window.filter(|_| !is_read) {
+                written.extend_from_slice(&window);
+            }
             let (client, replies) = (client.clone(), replies.clone());
+            let buffers = buffers.clone();
             let answered = async move {
                 let mut data = Bytes::new();
                 let message = client.execute(message, written.freeze(), &mut data).await;
+                if buffers.place_reply(&mut id, &data) {
+                    data = Bytes::new();
+                }
                 let data = Data(data, room);
                 let _ = replies.send(Frame { id, message, data });
             };

@@ -1,10 +1,12 @@
 //! The transport between a broker and one client: TLS, loopback TCP or a Unix socket.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::net::UnixStream;
 
 use tokio_util::either::Either;
 
+use super::buffers::SharedBuffers;
 use super::{handover, wire};
 use crate::socket::{Socket, socket_pair};
 use crate::tls::{ReadHalf, Stream, WriteHalf};
@@ -17,6 +19,7 @@ pub type Input = Either<ReadHalf, tokio::io::ReadHalf<Socket>>;
 pub struct Channel {
     pub input: Input,
     pub output: Either<WriteHalf, tokio::io::WriteHalf<Socket>>,
+    pub buffers: SharedBuffers,
 }
 
 impl Channel {
@@ -26,21 +29,24 @@ impl Channel {
             return Ok(wire::transport(stream, protocol).into());
         }
         let (near, far) = socket_pair()?;
-        handover::give(stream, vec![far.into()]).await?;
-        Channel::on_socket(near)
+        let memory = SharedBuffers::create_file()?;
+        let buffers = SharedBuffers::map(&memory)?;
+        handover::give(stream, vec![far.into(), memory.into()]).await?;
+        Channel::on_socket(near, buffers)
     }
 
     /// Continues with [`wire::UNIX`] in the client. The caller must apply a timeout.
     pub(crate) async fn upgrade(stream: Stream) -> io::Result<Channel> {
-        let [socket] = handover::take::<1>(stream).await?;
-        Channel::on_socket(socket.into())
+        let [socket, memory] = handover::take::<2>(stream).await?;
+        Channel::on_socket(socket.into(), SharedBuffers::map(&File::from(memory))?)
     }
 
-    fn on_socket(socket: UnixStream) -> io::Result<Channel> {
+    fn on_socket(socket: UnixStream, buffers: SharedBuffers) -> io::Result<Channel> {
         let (input, output) = tokio::io::split(Socket::new(socket)?);
         Ok(Channel {
             input: Either::Right(input),
             output: Either::Right(output),
+            buffers,
         })
     }
 }
@@ -51,6 +57,7 @@ impl From<Stream> for Channel {
         Channel {
             input: Either::Left(input),
             output: Either::Left(output),
+            buffers: SharedBuffers::default(),
         }
     }
 }

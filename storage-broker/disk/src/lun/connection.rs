@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::buffers::{SERIAL_MASK, SharedBuffers, Window};
 use super::channel::{Channel, Input};
 use super::wire::{self, Answer, Failure, Frame, REPLY_BYTES_MAX, Reply, Request};
 use crate::aio::DISK_DEPTH;
@@ -39,6 +40,7 @@ pub(crate) struct Connection {
     frames: mpsc::UnboundedSender<Frame<Request, Bytes>>,
     calls: Arc<Mutex<Calls>>,
     room: Arc<Semaphore>,
+    buffers: SharedBuffers,
     stop: CancellationToken,
 }
 
@@ -59,6 +61,8 @@ struct Calls {
 struct Pending {
     reply: oneshot::Sender<(Reply, Bytes)>,
     is_write: bool,
+    /// The broker may use it until it replies, even if the caller has given up.
+    window: Option<Window>,
     _room: tokio::sync::OwnedSemaphorePermit,
 }
 
@@ -80,6 +84,7 @@ impl Connection {
                 has_lost_writes: false,
             })),
             room: Arc::new(Semaphore::new(DISK_DEPTH)),
+            buffers: channel.buffers,
             stop: CancellationToken::new(),
         };
         let (calls, stop) = (connection.calls.clone(), connection.stop.clone());
@@ -123,14 +128,17 @@ impl Connection {
             if calls.pending.is_empty() {
                 calls.progress = Instant::now();
             }
-            calls.last_id += 1;
             let is_empty = matches!(message, Request::Write { .. }) && data.is_empty();
-            let (id, is_write) = (calls.last_id, message.is_write() && !is_empty);
+            let (serial, is_write) = (calls.next_serial(), message.is_write() && !is_empty);
+            // A closed connection must lend nothing, because the broker may still use the windows of its lost calls.
+            let (window, data) = self.share(&message, data);
+            let id = serial | window.as_ref().map_or(0, Window::id);
             calls.pending.insert(
-                id,
+                serial,
                 Pending {
                     reply,
                     is_write,
+                    window,
                     _room,
                 },
             );
@@ -145,6 +153,21 @@ impl Connection {
                     calls.locked().closed.clone().unwrap_or_default(),
                 )),
             }
+        }
+    }
+
+    /// Returns a request's window, if it gets one, and the data that remains for its frame.
+    fn share(&self, request: &Request, data: Bytes) -> (Option<Window>, Bytes) {
+        match request {
+            Request::Read { length, .. } => (self.buffers.lend(*length as usize), data),
+            Request::Write { .. } => match self.buffers.lend(data.len()) {
+                Some(mut window) => {
+                    window.copy_from_slice(&data);
+                    (Some(window), Bytes::new())
+                }
+                None => (None, data),
+            },
+            _ => (None, data),
         }
     }
 
@@ -189,6 +212,16 @@ impl Drop for Connection {
 }
 
 impl Calls {
+    /// Returns an unused serial number other than 0.
+    fn next_serial(&mut self) -> u64 {
+        loop {
+            self.last_id = self.last_id % SERIAL_MASK + 1;
+            if !self.pending.contains_key(&self.last_id) {
+                return self.last_id;
+            }
+        }
+    }
+
     fn close(&mut self, why: &str) {
         let why = || format!("the connection to the volume's storage broker ended: {why}");
         self.closed.get_or_insert_with(why);
@@ -210,8 +243,10 @@ async fn receive(input: Input, calls: &Mutex<Calls>) -> io::Result<()> {
         }
         let mut calls = calls.locked();
         calls.progress = Instant::now();
-        if let Some(call) = calls.pending.remove(&frame.id) {
-            let _ = call.reply.send((frame.message, data.freeze()));
+        if let Some(call) = calls.pending.remove(&(frame.id & SERIAL_MASK)) {
+            let filled = call.window.filter(|_| frame.id > SERIAL_MASK);
+            let data = filled.map_or(data.freeze(), Bytes::from_owner);
+            let _ = call.reply.send((frame.message, data));
         }
     }
 }
@@ -232,3 +267,6 @@ async fn silence(calls: &Mutex<Calls>, timeout: Duration) {
         tokio::time::sleep_until(since + timeout).await;
     }
 }
+
+#[cfg(test)]
+mod tests;

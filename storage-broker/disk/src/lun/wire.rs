@@ -25,7 +25,7 @@ use crate::tls::{Stream, WriteHalf};
 pub const REMOTE: u16 = 1;
 /// The protocol within one host. TLS authenticates both sides and then ends, because nobody can intercept loopback.
 pub const LOCAL: u16 = 2;
-/// Like [`LOCAL`], but continues on a Unix socket. Release 0.3.0 and earlier refuse it.
+/// Like [`LOCAL`], but continues on a Unix socket with [shared buffers](super::buffers). Release 0.3.0 and earlier refuse it.
 pub const UNIX: u16 = 3;
 
 /// The ID of a reply to no request. Like any reply, it restarts the client's timeout.

@@ -55,7 +55,8 @@ impl Connection {
         Connection { shared, files }
     }
 
-    /// Executes a request. It takes the data of a write from `data`, and leaves the data of a read there.
+    /// Executes a request. It takes the data of a write from `data`, and leaves the data of a read there. A read
+    /// may use a buffer that it finds in `data`.
     pub async fn execute(&self, request: Request, data: &mut Option<Buffer>) -> Reply {
         let keep = |id, slot: &Arc<Slot>| drop(self.files.locked().insert(id, slot.clone()));
         let session = self.shared.ready(SESSION_TIMEOUT).await?;
@@ -92,7 +93,7 @@ impl Connection {
 
 impl Shared {
     pub(super) async fn serve(self: Arc<Shared>, channel: Channel) -> io::Result<()> {
-        let (input, output) = (channel.input, channel.output);
+        let (input, output, buffers) = (channel.input, channel.output, channel.buffers);
         let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
         // Dropping a request leaves its system call running, and that keeps its file locked.
         let mut requests = JoinSet::new();
@@ -101,11 +102,16 @@ impl Shared {
             let mut input = BufReader::with_capacity(16 << 10, input);
             let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
             loop {
-                let Frame { id, message, data } =
-                    wire::read_message(&mut input, REQUEST_BYTES_MAX).await?;
+                let frame = wire::read_message::<Request>(&mut input, REQUEST_BYTES_MAX).await?;
+                let window = buffers.window_of(&frame)?;
+                let Frame {
+                    mut id,
+                    message,
+                    data,
+                } = frame;
                 let bytes = match message {
                     Request::Read { length, .. } => wire::DATA_BYTES_MAX.min(length as usize),
-                    _ => data,
+                    _ => window.as_ref().map_or(data, |it| it.len()),
                 };
                 let room = room
                     .clone()
@@ -115,11 +121,16 @@ impl Shared {
                 input
                     .read_exact(buffer.as_deref_mut().unwrap_or_default())
                     .await?;
+                let mut buffer = window.map(Buffer::external).or(buffer);
                 let (connection, replies) = (connection.clone(), replies.clone());
+                let buffers = buffers.clone();
                 while requests.try_join_next().is_some() {}
                 requests.spawn(async move {
                     let message = connection.execute(message, &mut buffer).await;
                     let buffer = buffer.filter(|_| message.is_ok());
+                    let is_placed =
+                        buffers.place_reply(&mut id, buffer.as_deref().unwrap_or_default());
+                    let buffer = buffer.filter(|_| !is_placed);
                     let _ = replies.send(Frame {
                         id,
                         message,

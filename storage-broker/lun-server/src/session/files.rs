@@ -99,7 +99,9 @@ impl Session {
                 is_guest,
             } => {
                 let (slot, range) = (slot(target.file), (offset, length as usize));
-                if is_guest && let Some(read) = self.read_queued(&slot, target, range).await {
+                if is_guest
+                    && let Some(read) = self.read_queued(&slot, target, range, written).await
+                {
                     *data = Some(read?);
                 } else {
                     *data = Some(self.read_data(slot, target, range, is_guest).await?);

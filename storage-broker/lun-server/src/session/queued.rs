@@ -14,12 +14,13 @@ use crate::content::HeldFile;
 use crate::error::{Result, ServerError};
 
 impl Session {
-    /// Reads for a guest. Returns `None` if the request needs a thread.
+    /// Reads for a guest, into `buffer` if it fits. Returns `None` if the request needs a thread.
     pub(super) async fn read_queued(
         &self,
         slot: &Slot,
         target: Target,
         (offset, length): (u64, usize),
+        buffer: Option<Buffer>,
     ) -> Option<Result<Buffer>> {
         let queue = self
             .gate
@@ -31,7 +32,9 @@ impl Session {
             HeldFile::Thin(writer) => writer.locate(offset, length as u64)?,
             HeldFile::Whole(_) => offset,
         };
-        let buffer = Buffer::zeroed(length);
+        let buffer = buffer
+            .filter(|it| it.len() == length)
+            .unwrap_or_else(|| Buffer::zeroed(length));
         // The file's lock keeps its segments from passing to another file.
         let read = queue
             .transfer(Direction::Read, buffer, device_offset, file)

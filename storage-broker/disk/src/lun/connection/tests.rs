@@ -1,0 +1,82 @@
+//! Tests a connection with shared buffers against a scripted broker.
+
+use cluster_model::ids::Token;
+use cluster_model::storage::lun::LunFileId;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::*;
+
+const BYTES: usize = 64 << 10;
+const TARGET: wire::Target = wire::Target {
+    file: LunFileId {
+        head: 0,
+        serial: 0,
+        nonce: 0,
+    },
+    token: Token(1),
+};
+
+async fn connect() -> (Connection, Channel) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let near = TcpStream::connect(listener.local_addr().unwrap())
+        .await
+        .unwrap();
+    let far = listener.accept().await.unwrap().0;
+    let (client, broker) = tokio::join!(
+        Channel::upgrade(near.into()),
+        Channel::accept(far.into(), wire::UNIX)
+    );
+    (
+        Connection::new(client.unwrap(), Duration::from_secs(600)),
+        broker.unwrap(),
+    )
+}
+
+async fn next_request(broker: &mut Channel) -> Frame<Request, usize> {
+    wire::read_message(&mut broker.input, wire::REQUEST_BYTES_MAX)
+        .await
+        .unwrap()
+}
+
+async fn abandon_write(connection: &Connection, byte: u8) {
+    let write = Request::Write {
+        target: TARGET,
+        offset: 0,
+    };
+    drop(connection.send(connection.turn().await, write, vec![byte; BYTES].into()));
+}
+
+#[tokio::test]
+async fn the_window_of_an_unanswered_write_is_never_reused() {
+    let (connection, mut broker) = connect().await;
+    abandon_write(&connection, 1).await;
+    let frame = next_request(&mut broker).await;
+    let window = broker.buffers.window_of(&frame).unwrap().unwrap();
+    abandon_write(&connection, 2).await;
+    connection.close("the test");
+    abandon_write(&connection, 3).await;
+    assert!(window.iter().all(|byte| *byte == 1));
+}
+
+#[tokio::test]
+async fn only_a_full_reply_uses_the_window() {
+    let (connection, mut broker) = connect().await;
+    for length in [BYTES, 5, 0] {
+        let read = Request::Read {
+            target: TARGET,
+            offset: 0,
+            length: BYTES as u32,
+            is_guest: true,
+        };
+        let reply = connection.send(connection.turn().await, read, Bytes::new());
+        let (mut id, mut data) = (next_request(&mut broker).await.id, vec![7u8; length]);
+        assert_eq!(broker.buffers.place_reply(&mut id, &data), length == BYTES);
+        data.truncate(length % BYTES);
+        let (frames, queue) = mpsc::unbounded_channel();
+        let message: Reply = Ok(Answer::Done);
+        assert!(frames.send(Frame { id, message, data }).is_ok());
+        drop(frames);
+        wire::send_frames(&mut broker.output, queue).await.unwrap();
+        assert_eq!(reply.await.unwrap().1, vec![7u8; length]);
+    }
+}
