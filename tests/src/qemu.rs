@@ -112,6 +112,10 @@ impl QemuVm {
         })
     }
 
+    pub fn pid(&self) -> anyhow::Result<u32> {
+        self.process.child.id().context("QEMU has exited")
+    }
+
     pub async fn type_line(&mut self, line: &str) -> anyhow::Result<()> {
         let line = format!("{line}\n");
         Ok(self.process.serial.write_all(line.as_bytes()).await?)

@@ -36,6 +36,8 @@ enum Bench {
     Pack,
     /// Overhead of TLS and of a relay node on NFS I/O, compared with plain TCP.
     NfsTls,
+    /// A guest's disk I/O on each kind of volume, compared with plain QEMU; needs root, the storage servers and qemu-block-extra.
+    Disk,
     /// Disk I/O compared with libnfs, and disk copies compared with `cp` and `nfs-cp`; needs no KVM.
     Storage,
     /// NBD overhead, compared with direct access and `qemu-nbd`; needs no KVM.

@@ -442,6 +442,7 @@ pub const SUITES: &[Suite] = &[
     },
     tasks("bench-api", &["bench api"], "the web console with 10,000 VMs, and commits with 200 event streams"),
     tasks("bench-backup", &["bench backup"], "backup and restore, compared with `qemu-img convert`"),
+    tasks("bench-disk", &["bench disk"], "a guest's disk I/O, compared with plain QEMU; needs qemu-block-extra"),
     tasks("bench-failover", &["bench failover"], "the time from a node's failure until its VMs run elsewhere"),
     tasks("bench-flood", &["bench flood"], "commits and heartbeats under a flood of unauthenticated connections"),
     tasks("bench-guest", &["bench guest"], "VMs compared with plain QEMU; needs qemu-block-extra"),

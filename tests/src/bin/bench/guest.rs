@@ -8,7 +8,6 @@ mod freeze;
 mod links;
 mod network;
 mod plain_qemu;
-mod process;
 mod start;
 mod stream;
 

@@ -3,10 +3,12 @@
 mod api;
 mod backup;
 mod clone;
+mod disk;
 mod failover;
 mod flood;
 mod guest;
 mod import;
+mod load_guest;
 mod lun;
 mod lun_start;
 mod migrate;
@@ -15,6 +17,7 @@ mod network;
 mod nfs_tls;
 mod pack;
 mod plan;
+mod process;
 mod raft;
 mod remote;
 mod rounds;
@@ -44,6 +47,7 @@ enum Bench {
     Api(api::Args),
     Backup(backup::Args),
     Clone(clone::Args),
+    Disk(disk::Args),
     Failover(failover::Args),
     Flood(flood::Args),
     Guest(guest::Args),
@@ -72,6 +76,7 @@ fn main() -> anyhow::Result<()> {
         Bench::Api(args) => api::run(args, result),
         Bench::Backup(args) => backup::run(args, result),
         Bench::Clone(args) => clone::run(args, result),
+        Bench::Disk(args) => disk::run(args, result),
         Bench::Failover(args) => failover::run(args, result),
         Bench::Flood(args) => flood::run(args, result),
         Bench::Guest(args) => guest::run(args, result),

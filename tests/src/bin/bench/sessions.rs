@@ -19,8 +19,7 @@ use tests::figures;
 
 use self::broker::BrokeredDisk;
 use self::outage::Outage;
-pub use self::server::Kind;
-use self::server::Server;
+pub use self::server::{Kind, Server};
 
 #[derive(Parser)]
 pub struct Args {

@@ -2,9 +2,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use anyhow::{Context, ensure};
 use tempfile::TempDir;
 use tests::chaos::server::Ganesha;
+use tests::cluster::TestCluster;
 use tokio::runtime::{Builder, Runtime};
 
 /// Starts two worker threads, which inherit the caller's namespaces.
@@ -24,4 +27,21 @@ pub fn ganesha(folder: &Path) -> anyhow::Result<(Ganesha, PathBuf)> {
     let home = folder.join("storage/ganesha");
     let server = Ganesha::prepare(&home, vec!["env".into()], ([127, 0, 0, 1], 2049).into())?;
     Ok((server, home.join("export")))
+}
+
+/// Runs a space-separated command line that must succeed, and returns its trimmed output.
+pub fn run_in(folder: &Path, line: &str) -> anyhow::Result<String> {
+    let mut words = line.split(' ');
+    let mut command = Command::new(words.next().unwrap_or_default());
+    let output = command.args(words).current_dir(folder).output();
+    let output = output.with_context(|| format!("cannot run {line}"))?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{line}: {complaint}");
+    Ok(String::from_utf8(output.stdout)?.trim().into())
+}
+
+/// Keeps a failed cluster's directory, and returns a message that names it.
+pub fn keep_logs(cluster: &mut TestCluster) -> String {
+    let logs = cluster.keep_logs().unwrap_or_default();
+    format!("the cluster's logs are in {}", logs.display())
 }

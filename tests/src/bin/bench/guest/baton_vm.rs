@@ -12,7 +12,7 @@ use tests::loopback::Contents;
 use tests::pc;
 use tests::writer::{Hypervisor, Writer};
 
-use super::process::Process;
+use crate::process::Process;
 
 pub const VM: &str = "measured";
 

@@ -10,7 +10,7 @@ use host_util::testing::wait_until;
 use proto::admin::MigrationView;
 
 use super::baton_vm::{BatonVm, Options, VM};
-use super::process::Process;
+use crate::process::Process;
 
 /// The groups of processes. The last two include all three nodes, and the brokers include the NFS server.
 pub const SHARES: [&str; 6] = [

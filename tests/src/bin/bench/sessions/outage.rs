@@ -46,10 +46,7 @@ pub async fn measure(
         anyhow::Ok(())
     };
     let measured = measured.await;
-    measured.with_context(|| {
-        let logs = cluster.keep_logs().unwrap_or_default();
-        format!("the cluster's logs are in {}", logs.display())
-    })
+    measured.with_context(|| crate::setup::keep_logs(&mut cluster))
 }
 
 /// Repeated losses must not quarantine a node, and only this program may move a VM.
