@@ -60,6 +60,8 @@ enum Bench {
     Remote,
     /// The scheduler's plans compared with those of other planners, and its speed at 1,000 nodes.
     Plan,
+    /// 32 idle nodes, and the drain, failover and cold start of 100 QEMU guests; needs root.
+    Scale,
     /// The web console with 10,000 VMs, and commits with 200 event streams or wrong passwords; needs Node.js and Chromium.
     Api,
 }

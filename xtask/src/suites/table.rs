@@ -455,6 +455,7 @@ pub const SUITES: &[Suite] = &[
     tasks("bench-plan", &["bench plan"], "the scheduler and a leader at 1,000 nodes"),
     tasks("bench-raft", &["bench raft"], "commit latency"),
     tasks("bench-remote", &["bench remote"], "moves between clusters, compared with moves inside one"),
+    tasks("bench-scale", &["bench scale"], "32 idle nodes, and 100 guests through a drain, a failover and a cold start"),
     tasks("bench-storage", &["bench storage"], "disk I/O and copies, compared with libnfs and `cp`"),
     tasks("bench-tls", &["bench tls"], "the cost of TLS for the migration stream"),
 ];

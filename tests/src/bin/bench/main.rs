@@ -21,6 +21,7 @@ mod process;
 mod raft;
 mod remote;
 mod rounds;
+mod scale;
 mod sessions;
 mod setup;
 mod storage;
@@ -62,6 +63,7 @@ enum Bench {
     Raft(raft::Args),
     Rbd(sessions::Args),
     Remote(remote::Args),
+    Scale(scale::Args),
     Smb(sessions::Args),
     Storage(storage::Args),
     Tls(tls::Args),
@@ -91,6 +93,7 @@ fn main() -> anyhow::Result<()> {
         Bench::Raft(args) => raft::run(args, result),
         Bench::Rbd(args) => sessions::run(sessions::Kind::Rbd, args, result),
         Bench::Remote(args) => remote::run(args, result),
+        Bench::Scale(args) => scale::run(args, result),
         Bench::Smb(args) => sessions::run(sessions::Kind::Smb, args, result),
         Bench::Storage(args) => storage::run(args, result),
         Bench::Tls(args) => tls::run(args, result),
