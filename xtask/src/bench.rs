@@ -37,18 +37,15 @@ enum Bench {
     /// Overhead of TLS and of a relay node on NFS I/O, compared with plain TCP.
     NfsTls,
     /// A guest's disk I/O on each kind of volume, compared with plain QEMU; needs root, the storage servers and qemu-block-extra.
+    #[value(alias = "storage", alias = "nbd")]
     Disk,
-    /// Disk I/O compared with libnfs, and disk copies compared with `cp` and `nfs-cp`; needs no KVM.
-    Storage,
-    /// NBD overhead, compared with direct access and `qemu-nbd`; needs no KVM.
-    Nbd,
     /// The LUN layout compared with direct I/O, and the scan of a 16 TiB LUN; needs root and 3 GiB of disk space.
     Lun,
-    /// An SMB share compared with `smbclient`, and its downtime and failover with NFS; needs root, samba and smbclient.
+    /// Downtime and failover on an SMB share, compared with NFS; needs root and Samba.
     Smb,
-    /// An RBD pool compared with QEMU's driver, and its downtime and failover with NFS; needs root, Ceph and qemu-block-extra.
+    /// Downtime and failover on an RBD pool, compared with NFS; needs root and Ceph.
     Rbd,
-    /// QEMU VMs compared with plain QEMU: start, downtime, stream, freeze, disk (the last needs root).
+    /// QEMU VMs compared with plain QEMU: start, downtime, stream, network and freeze; some parts need root.
     Guest,
     /// Backup and restore compared with `qemu-img convert`, their memory use, and the cost of snapshots for writes.
     Backup,
@@ -75,7 +72,7 @@ pub fn run(args: &BenchArgs) -> anyhow::Result<()> {
     }
     match args.name {
         // These need no other program.
-        Bench::Raft | Bench::Tls | Bench::Pack | Bench::Nbd | Bench::Lun => {
+        Bench::Raft | Bench::Tls | Bench::Pack | Bench::Lun => {
             let programs = build::programs(Profile::Release, &["bench"])?;
             run_beside(&programs, "bench", &line)
         }

@@ -1,7 +1,6 @@
 //! Loads a disk with `qemu-img bench`, and serves it a disk over NBD as a monitor does.
 
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -17,44 +16,24 @@ use vmm::disk_server::{DiskThread, RequestGate, for_qemu, socket_pair};
 /// The NBD server on standard input.
 pub const BY_NBD: &str = r#"json:{"file":{"driver":"nbd","server":{"type":"fd","str":"0"}}}"#;
 
-/// Each load's name, request count and options. Writes end with a flush, and small requests use a prime stride.
-pub const LOADS: [(&str, u32, &str); 5] = [
-    ("read_1m", 512, "-s 1M -d 8"),
-    ("write_1m", 256, "-s 1M -d 8 -w --flush-interval 128"),
-    ("read_4k", 10_000, "-s 4k -S 31676k -d 16"),
-    (
-        "write_4k",
-        10_000,
-        "-s 4k -S 31676k -d 16 -w --flush-interval 5000",
-    ),
-    ("flushed_4k", 500, "-s 4k -d 1 -w --flush-interval 1"),
-];
-
 /// A disk with the thread and the layers that a monitor puts between it and QEMU.
 pub struct ServedDisk {
-    /// The disk without those layers.
-    pub disk: Arc<dyn Disk>,
     served: Arc<dyn Disk>,
     thread: DiskThread,
 }
 
 impl ServedDisk {
-    pub async fn open(spec: &DiskSpec) -> anyhow::Result<ServedDisk> {
-        ServedDisk::open_with_snapshots(spec, Vec::new()).await
-    }
-
     pub(super) async fn open_with_snapshots(
         spec: &DiskSpec,
         snapshots: Vec<SnapshotWriter>,
     ) -> anyhow::Result<ServedDisk> {
         let thread = DiskThread::start().await?;
         let disk = thread.open(spec, &Dialer::default()).await?;
-        let watched = Arc::new(WatchedDisk::new(disk.clone(), snapshots));
+        let watched = Arc::new(WatchedDisk::new(disk, snapshots));
         let gate = Arc::<RequestGate>::default();
         gate.allow();
         Ok(ServedDisk {
             served: for_qemu(&watched, &gate, None),
-            disk,
             thread,
         })
     }
@@ -66,11 +45,7 @@ impl ServedDisk {
 
     /// Serves one connection, and returns QEMU's end.
     pub fn connect(&self) -> anyhow::Result<Stdio> {
-        self.connect_over(socket_pair()?)
-    }
-
-    /// Like [`ServedDisk::connect`], over the caller's sockets.
-    pub fn connect_over(&self, (near, far): (UnixStream, UnixStream)) -> anyhow::Result<Stdio> {
+        let (near, far) = socket_pair()?;
         let served = self.served.clone();
         self.thread.serve(Default::default(), near, served, false)?;
         Ok(OwnedFd::from(far).into())

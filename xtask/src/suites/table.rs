@@ -159,6 +159,8 @@ pub const OPTIONAL_TESTS: Patterns = &[
 
 /// Former names, and the suites that now run their tests.
 pub const RENAMED: &[(&str, &str)] = &[
+    ("bench-nbd", "bench-disk"),
+    ("bench-storage", "bench-disk"),
     ("daily-work", "field"),
     ("emulated", "emulated-machine"),
     ("emulated-left", "emulated-kvm"),
@@ -448,7 +450,6 @@ pub const SUITES: &[Suite] = &[
     tasks("bench-guest", &["bench guest"], "VMs compared with plain QEMU; needs qemu-block-extra"),
     tasks("bench-import", &["bench import"], "image imports, compared with `qemu-img convert`; needs qemu-block-extra"),
     tasks("bench-migrate", &["bench migrate --migrations 200"], "throughput and downtime of live migrations"),
-    tasks("bench-nbd", &["bench nbd"], "NBD exports, compared with `qemu-nbd`"),
     tasks("bench-network", &["bench network"], "a migration as seen by a guest's TCP peer"),
     tasks("bench-nfs-tls", &["bench nfs-tls"], "the cost of TLS and of a relay node for NFS"),
     tasks("bench-pack", &["bench pack"], "compression of the migration stream"),
@@ -456,6 +457,5 @@ pub const SUITES: &[Suite] = &[
     tasks("bench-raft", &["bench raft"], "commit latency"),
     tasks("bench-remote", &["bench remote"], "moves between clusters, compared with moves inside one"),
     tasks("bench-scale", &["bench scale"], "32 idle nodes, and 100 guests through a drain, a failover and a cold start"),
-    tasks("bench-storage", &["bench storage"], "disk I/O and copies, compared with libnfs and `cp`"),
     tasks("bench-tls", &["bench tls"], "the cost of TLS for the migration stream"),
 ];

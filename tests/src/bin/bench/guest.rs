@@ -3,7 +3,6 @@
 mod baton_vm;
 mod blackout;
 mod cpu;
-mod disk;
 mod freeze;
 mod links;
 mod network;
@@ -19,7 +18,7 @@ pub struct Args {
     /// Only these parts.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Starts, streams and runs on a disk, of each kind; the median counts.
+    /// Starts and streams of each kind; the median counts.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Migrations on either side whose downtime is measured.
@@ -50,8 +49,6 @@ enum Part {
     PortSecurity,
     /// How long after the end of its lease it stands still.
     Freeze,
-    /// Its disk by NBD beside QEMU's own NFS client (root, nfs-ganesha, qemu-block-extra).
-    Disk,
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -78,7 +75,6 @@ async fn measure(args: &Args, result: &mut figures::Result) -> anyhow::Result<()
                 in_own_network(|| network::measure_port_security(result, args.rounds))
             }
             Part::Freeze => freeze::measure(result, args.freezes).await,
-            Part::Disk => in_own_network(|| disk::measure(result, args.rounds)),
         }?;
     }
     Ok(())

@@ -12,7 +12,6 @@ mod load_guest;
 mod lun;
 mod lun_start;
 mod migrate;
-mod nbd;
 mod network;
 mod nfs_tls;
 mod pack;
@@ -24,7 +23,6 @@ mod rounds;
 mod scale;
 mod sessions;
 mod setup;
-mod storage;
 mod tls;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -55,7 +53,6 @@ enum Bench {
     Import(import::Args),
     Lun(lun::Args),
     Migrate(migrate::Args),
-    Nbd(nbd::Args),
     Network(network::Args),
     NfsTls(nfs_tls::Args),
     Pack(pack::Args),
@@ -65,7 +62,6 @@ enum Bench {
     Remote(remote::Args),
     Scale(scale::Args),
     Smb(sessions::Args),
-    Storage(storage::Args),
     Tls(tls::Args),
 }
 
@@ -85,7 +81,6 @@ fn main() -> anyhow::Result<()> {
         Bench::Import(args) => import::run(args, result),
         Bench::Lun(args) => lun::run(args, result),
         Bench::Migrate(args) => migrate::run(args, result),
-        Bench::Nbd(args) => nbd::run(args, result),
         Bench::Network(args) => network::run(args, result),
         Bench::NfsTls(args) => nfs_tls::run(args, result),
         Bench::Pack(args) => pack::run(args, result),
@@ -95,7 +90,6 @@ fn main() -> anyhow::Result<()> {
         Bench::Remote(args) => remote::run(args, result),
         Bench::Scale(args) => scale::run(args, result),
         Bench::Smb(args) => sessions::run(sessions::Kind::Smb, args, result),
-        Bench::Storage(args) => storage::run(args, result),
         Bench::Tls(args) => tls::run(args, result),
     };
     // Print the finished parts even after a failure.

@@ -55,19 +55,3 @@ impl Pairs {
         pairs.map(|(ours, baseline)| ours - baseline).collect()
     }
 }
-
-/// Adds each load's rates and ratios, and as `name` the ratios of the load with the lowest median.
-pub fn add_loads(
-    result: &mut figures::Result,
-    name: &str,
-    loads: &[(&str, Pairs)],
-    (unit, peer): (&str, &str),
-) {
-    for (load, pairs) in loads {
-        pairs.add_medians(result, load, unit, peer);
-        result.add_range(&format!("{load}_ratio"), &pairs.ratios(), "×");
-    }
-    let ratios = loads.iter().map(|(_, pairs)| pairs.ratios());
-    let worst = ratios.min_by(|a, b| median(a).total_cmp(&median(b)));
-    result.add_range(name, &worst.unwrap_or_default(), "×");
-}

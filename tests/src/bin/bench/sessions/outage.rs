@@ -23,9 +23,11 @@ const MIGRATIONS: usize = 5;
 /// The time within which a process obeys SIGSTOP. It is far shorter than a lease.
 const STOP_DELAY: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, clap::ValueEnum)]
 pub enum Outage {
+    /// Migration downtime.
     Downtime,
+    /// Failover from a frozen host.
     Failover,
 }
 

@@ -1,15 +1,10 @@
 //! The storage server of a run, and the account for it.
 
 use anyhow::bail;
-use proto::broker::Account;
-use proto::broker::account::Secret;
-use test_servers::ceph::{self, Ceph};
+use test_servers::ceph::Ceph;
 use test_servers::host;
 use test_servers::samba::Samba;
 use tests::cluster::TestCluster;
-
-/// The directory or namespace for the I/O part. A volume has one owner, and the cluster takes the root.
-pub const IO_PLACE: &str = "io";
 
 #[derive(Clone, Copy)]
 pub enum Kind {
@@ -36,7 +31,6 @@ impl Server {
         }
         host::enter_namespaces();
         Ok(match kind {
-            // The server enforces signing, so that neither client can gain by omitting it.
             Kind::Smb => Server::Samba(Samba::start_with(&["server signing = mandatory"])),
             Kind::Rbd => Server::Ceph(Ceph::start()),
         })
@@ -48,32 +42,6 @@ impl Server {
             Server::Samba(_) => "smb",
             Server::Ceph(_) => "rbd",
         }
-    }
-
-    /// Creates [`IO_PLACE`], and returns its address and the account.
-    pub fn create_io_place(&self) -> anyhow::Result<(String, Account)> {
-        let (url, user, secret) = match self {
-            Server::Samba(samba) => {
-                let directory = samba.path().join(IO_PLACE);
-                std::fs::create_dir(&directory)?;
-                std::fs::set_permissions(directory, samba.path().metadata()?.permissions())?;
-                let url = format!("{}/{IO_PLACE}", samba.url());
-                (url, Samba::USER, Secret::Password(Samba::PASSWORD.into()))
-            }
-            Server::Ceph(ceph) => {
-                let place = format!("{}/{IO_PLACE}", ceph::POOL);
-                ceph.rbd(&["namespace", "create", &place]);
-                let url = format!("rbd:{place}?mon={}", ceph.monitor());
-                let keyring = std::fs::read_to_string(ceph.keyring())?;
-                (url, ceph::USER, Secret::CephKey(keyring))
-            }
-        };
-        let account = Account {
-            user: user.into(),
-            secret: Some(secret),
-            ..Account::default()
-        };
-        Ok((url, account))
     }
 
     /// Adds the share or pool to a cluster, under [`Server::name`].
