@@ -39,7 +39,7 @@ enum Bench {
     /// A guest's disk I/O on each kind of volume, compared with plain QEMU; needs root, the storage servers and qemu-block-extra.
     #[value(alias = "storage", alias = "nbd")]
     Disk,
-    /// The LUN layout compared with direct I/O, and the scan of a 16 TiB LUN; needs root and 3 GiB of disk space.
+    /// Work that grows with the size of a LUN, at 16 TiB; needs 3 GiB of disk space.
     Lun,
     /// Downtime and failover on an SMB share, compared with NFS; needs root and Samba.
     Smb,
