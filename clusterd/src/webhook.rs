@@ -128,7 +128,7 @@ pub(crate) async fn observe(
     let silences = state.scheduling.silences_at(now_ms);
     tracker.silenced = silences.map(|(kind, _)| kind.to_owned()).collect();
     tracker.is_shut_down = state.scheduling.shutdown.is_some()
-        && state.vms.values().all(|vm| vm.ownership.owner.is_none());
+        && state.vms.records().all(|vm| vm.ownership.owner.is_none());
     let due = tracker.observe(role, active, Instant::now(), now_ms);
     (role, due)
 }

@@ -9,6 +9,8 @@ mod replay;
 #[cfg(test)]
 mod safeguards;
 #[cfg(test)]
+mod state_copies;
+#[cfg(test)]
 mod wording;
 
 use std::collections::BTreeMap;

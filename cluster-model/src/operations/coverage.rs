@@ -41,7 +41,7 @@ pub fn vms_without_backup(state: &ClusterState, now_ms: u64) -> Vec<&Vm> {
     let has_data = |vm: &Vm| vm.disks.iter().any(|disk| disk.made) && !test_vms.contains(&vm.id);
     state
         .vms
-        .values()
+        .records()
         .filter(|vm| has_data(vm) && !is_covered(vm))
         .collect()
 }
@@ -51,7 +51,7 @@ pub fn schedule_warnings(state: &ClusterState, schedule: &Schedule) -> Vec<Strin
     let (spec, mut warnings) = (&schedule.spec, Vec::new());
     let selected: Vec<&Vm> = state
         .vms
-        .values()
+        .records()
         .filter(|vm| schedule.selects(vm))
         .collect();
     if selected.is_empty() {

@@ -40,7 +40,7 @@ impl Balancer {
     pub fn new(state: &ClusterState, mut own: Load, peers: Vec<Load>) -> Balancer {
         let is_marked = |vm: &&Vm| vm.spec.tags.iter().any(|tag| tag.as_str() == MOVABLE_TAG);
         let mut untried = Vec::new();
-        for vm in state.vms.values().filter(is_marked) {
+        for vm in state.vms.records().filter(is_marked) {
             let memory_mib = state.footprint_mib(vm);
             if let Some(migration) = state.open_migration(vm.id) {
                 if migration.is_export() && vm.ownership.owner.is_some() {

@@ -340,7 +340,7 @@ impl ClusterState {
 
     /// Returns one lease for each disk of each VM, held by the VM's owner.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
-        self.vms.values().flat_map(|vm| {
+        self.vms.records().flat_map(|vm| {
             vm.disks.iter().map(|disk| Lease {
                 vm: vm.id,
                 volume: disk.volume,
@@ -373,7 +373,7 @@ impl ClusterState {
                 members.eq([&node])
             })
         };
-        let stopped = self.vms.values().filter(|vm| vm.ownership.owner.is_none());
+        let stopped = self.vms.records().filter(|vm| vm.ownership.owner.is_none());
         stopped.filter(move |vm| vm.disks.iter().any(is_local))
     }
 

@@ -140,7 +140,7 @@ impl Description {
         let runs = |vm: &&Vm| vm.desired == Desired::Running && !vm.is_held();
         let names: BTreeMap<_, _> = state
             .vms
-            .values()
+            .records()
             .filter(runs)
             .map(|vm| (vm.id, &vm.name))
             .collect();
@@ -201,7 +201,7 @@ impl Description {
                 .values()
                 .map(|node| describe_node(state, node))
                 .collect(),
-            vms: state.vms.values().filter(runs).map(vm).collect(),
+            vms: state.vms.records().filter(runs).map(vm).collect(),
             rules: rules.collect(),
         }
     }

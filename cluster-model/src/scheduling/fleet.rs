@@ -114,7 +114,7 @@ impl<'s> Fleet<'s> {
             transits: Vec::new(),
             coming: BTreeMap::new(),
         };
-        for vm in state.vms.values() {
+        for vm in state.vms.records() {
             if let Some(at) = vm.ownership.owner.and_then(|owner| fleet.position(owner)) {
                 // The node's reported load already includes the VM's demand.
                 fleet.add(&fleet.unmeasured_item(vm), at);

@@ -86,7 +86,7 @@ fn next_stop(
         let order = vm.spec.scheduling.start_order;
         (order == 0, order)
     };
-    let running = || state.vms.values().filter(|vm| state.needs_stop(vm));
+    let running = || state.vms.records().filter(|vm| state.needs_stop(vm));
     let highest = running().map(rank).max()?;
     let due = running().filter(|vm| rank(vm) == highest);
     let vms = due.map(|vm| vm.id).collect();

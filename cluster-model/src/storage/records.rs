@@ -60,7 +60,7 @@ impl KnownFiles {
                 record(file.token, Contents::Partial),
             );
         }
-        for vm in state.vms.values() {
+        for vm in state.vms.records() {
             let copies = state
                 .active_migration(vm.id)
                 .into_iter()

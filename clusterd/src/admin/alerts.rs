@@ -135,7 +135,7 @@ fn storage_refusals(
     reader: &dyn Reader,
 ) -> Vec<ActiveAlert> {
     let mut waiting: BTreeMap<String, Vec<&Vm>> = BTreeMap::new();
-    for vm in state.vms.values().filter(|vm| reader.sees(vm)) {
+    for vm in state.vms.records().filter(|vm| reader.sees(vm)) {
         if let Some(says) = soft.storage_says(state, vm) {
             waiting.entry(says).or_default().push(vm);
         }

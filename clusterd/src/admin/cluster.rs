@@ -129,7 +129,7 @@ impl AdminService {
             .values()
             .filter(|node| node.role != NodeRole::Witness && !state.lacks_kvm(node))
             .collect();
-        let visible = || state.vms.values().filter(|vm| principal.sees(vm));
+        let visible = || state.vms.records().filter(|vm| principal.sees(vm));
         let owned = || visible().filter(|vm| vm.ownership.owner.is_some());
         let migrations = |active: bool| {
             count(
@@ -226,7 +226,7 @@ impl AdminService {
                 .map(|node| state.memory_committed_mib(node.id))
                 .sum(),
             cpus: working.iter().map(|node| node.facts.cpus).sum(),
-            vcpus_committed: (state.vms.values())
+            vcpus_committed: (state.vms.records())
                 .filter(|vm| vm.ownership.owner.is_some())
                 .map(|vm| vm.spec.vcpus)
                 .sum(),

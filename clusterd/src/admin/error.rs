@@ -60,7 +60,7 @@ fn known(state: &ClusterState, kind: &str) -> Vec<String> {
             .values()
             .map(|node| node.name.to_string())
             .collect(),
-        "vm" => state.vms.values().map(|vm| vm.name.to_string()).collect(),
+        "vm" => state.vms.records().map(|vm| vm.name.to_string()).collect(),
         "volume" => state
             .volumes
             .values()

@@ -76,7 +76,10 @@ impl AdminService {
             recipient.has_role(alert.least_role())
         });
         reply.monitors.retain(|monitor| {
-            let vm = state.vms.values().find(|vm| vm.name.as_str() == monitor.vm);
+            let vm = state
+                .vms
+                .records()
+                .find(|vm| vm.name.as_str() == monitor.vm);
             principal.sees_records_of(vm)
         });
         Ok(reply)
@@ -94,7 +97,7 @@ impl AdminService {
         let state = self.cluster_state()?;
         let known = node_named(&state, &request.node).map_err(|unknown| {
             // Past events still advise this command for a node that has been removed.
-            let mut hosts = state.vms.values().filter_map(|vm| vm.unfenced);
+            let mut hosts = state.vms.records().filter_map(|vm| vm.unfenced);
             if unknown.code() != Code::NotFound || hosts.all(|it| state.nodes.contains_key(&it.node)) {
                 return unknown;
             }

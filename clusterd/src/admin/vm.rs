@@ -176,7 +176,7 @@ impl AdminService {
             |vm: &&Vm| tags.is_subset(&vm.spec.tags) && uuid.is_none_or(|it| it == vm.uuid());
         let (vms, next_page) = match request.name.as_str() {
             "" => {
-                let seen = state.vms.values().filter(|vm| principal.sees(vm));
+                let seen = state.vms.records().filter(|vm| principal.sees(vm));
                 let seen = seen.filter(is_selected);
                 page::cut(
                     request.page,

@@ -50,7 +50,7 @@ pub(super) async fn check(config: &Config, state: &ClusterState, me: NodeId) -> 
         .networks
         .values()
         .map(|network| (network.bridge_on(me), network.vlan));
-    let nics = state.vms.values().flat_map(|vm| &vm.spec.nics);
+    let nics = state.vms.records().flat_map(|vm| &vm.spec.nics);
     let required = required(networks.chain(nics.map(|nic| port(state, nic, me))));
     let names: Vec<String> = required.keys().cloned().collect();
     let mut found = match describe(config, &names).await {

@@ -20,7 +20,7 @@ pub(super) async fn check(config: &Config, state: &ClusterState, qemu: &QemuFact
         findings.push(vhost_net(device.map(drop)));
     }
     if qemu.firmwares.contains(&Firmware::UefiSecure) {
-        let mut guests = state.vms.values().filter_map(|vm| vm.pc());
+        let mut guests = state.vms.records().filter_map(|vm| vm.pc());
         let is_used =
             guests.any(|pc| pc.firmware == Firmware::UefiSecure && pc.firmware_image.is_none());
         findings.push(secure_boot(

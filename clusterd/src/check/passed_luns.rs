@@ -17,7 +17,7 @@ pub(super) fn findings(state: &ClusterState, qemu: QemuVersion) -> Vec<Finding> 
     let linux = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let visible = std::cell::LazyCell::new(visible_luns);
     let mut findings = Vec::new();
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let direct = vm.pc().filter(|pc| pc.san.adapters.is_empty());
         for lun in direct.into_iter().flat_map(|pc| &pc.san.luns) {
             if visible.iter().any(|(wwid, _)| *wwid == lun.wwid) {

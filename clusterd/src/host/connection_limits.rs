@@ -40,7 +40,7 @@ pub fn report(state: &ClusterState, url: &str) -> String {
         .keys()
         .map(|node| (Some(*node), of_broker(*node)))
         .collect();
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let cdroms = vm.pc().into_iter().flat_map(|pc| &pc.cdroms);
         let cdroms = cdroms.filter_map(|name| Some(state.images.get(name)?.volume));
         let backed = vm.disks.iter().filter_map(|disk| {

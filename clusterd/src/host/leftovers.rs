@@ -45,7 +45,7 @@ pub async fn delete(me: NodeId, log: Log, host: Host) {
         if vms.iter().any(|vm| !state.vms.contains_key(vm)) {
             checked.retain(|_, file| !state.is_shared(file.volume));
         }
-        vms = state.vms.values().map(|vm| vm.id).collect();
+        vms = state.vms.records().map(|vm| vm.id).collect();
         let leader = log.raft.leader();
         let mut known = std::mem::take(&mut waiting);
         let mut owners = Owners::new();

@@ -280,7 +280,7 @@ fn processes(monitors: &Monitors) -> Vec<(VmId, u32)> {
 
 /// Whether any network or VM of the cluster has port security.
 pub(crate) fn is_used(state: &ClusterState) -> bool {
-    let mut nics = state.vms.values().flat_map(|vm| &vm.spec.nics);
+    let mut nics = state.vms.records().flat_map(|vm| &vm.spec.nics);
     state.networks.values().any(|it| !it.security.is_empty())
         || nics.any(|it| !it.security.is_empty())
 }

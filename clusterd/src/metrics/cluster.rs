@@ -43,7 +43,7 @@ pub(crate) fn impairments(page: &mut Page, state: &ClusterState, observed: &Obse
         page.flag(TOLERATES_NODE_LOSS, &[], false);
     }
     let impaired =
-        (state.vms.values()).filter_map(|vm| Some((vm, health::impairment(state, observed, vm)?)));
+        (state.vms.records()).filter_map(|vm| Some((vm, health::impairment(state, observed, vm)?)));
     for (vm, cause) in impaired.take(IMPAIRED_SERIES_MAX) {
         page.set(VM_IMPAIRED, &[vm.name.as_str(), cause.as_str()], 1.0);
     }
@@ -106,7 +106,11 @@ fn vms(page: &mut Page, state: &ClusterState) {
         None => "stopped",
     };
     for word in ["running", "starting", "waiting", "held", "stopped"] {
-        let count = state.vms.values().filter(|vm| state_of(vm) == word).count();
+        let count = state
+            .vms
+            .records()
+            .filter(|vm| state_of(vm) == word)
+            .count();
         page.set(VMS, &[word], count as f64);
     }
     let migrations = || state.migrations.values();

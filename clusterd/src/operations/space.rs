@@ -19,7 +19,7 @@ pub(super) async fn shortage(attempt: &Attempt) -> Fault {
         let has_disks = |volume: &_| {
             state
                 .vms
-                .values()
+                .records()
                 .flat_map(|vm| &vm.disks)
                 .any(|disk| disk.volume == *volume)
         };

@@ -262,7 +262,7 @@ impl World {
     /// has set on it.
     fn is_in_use(&self, file: File) -> bool {
         let state = &self.truth.state;
-        let made = state.vms.values().flat_map(all_files);
+        let made = state.vms.records().flat_map(all_files);
         let made = made.filter(|disk| disk.made);
         let coming = state.migrations.values().flat_map(|known| &known.disks);
         made.chain(coming).any(|disk| self.is_of(disk, file))
@@ -270,7 +270,7 @@ impl World {
 
     /// Whether a file with this token belongs to a VM in the log.
     pub fn belongs_to_vm(&self, file: File, token: cluster_model::Token) -> bool {
-        let vms = self.truth.state.vms.values();
+        let vms = self.truth.state.vms.records();
         let mut disks = vms.flat_map(all_files);
         disks.any(|disk| token >= disk.since && self.is_of(disk, file))
     }

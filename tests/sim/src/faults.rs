@@ -421,7 +421,7 @@ impl World {
             return;
         }
         let state = self.truth.state.clone();
-        let vms: Vec<VmId> = state.vms.keys().copied().collect();
+        let vms: Vec<VmId> = state.vms.records().map(|vm| vm.id).collect();
         let next = self.now + self.rng.random_range(300 * MS..3 * S);
         self.at(next, Event::Operate);
         if state.nodes.len() > 3 && self.rng.random_ratio(1, 25) {

@@ -118,7 +118,7 @@ impl GroundTruth {
             truth.log.push(entry.clone());
             apply_entry(&mut truth.state, truth.log.len(), entry, None);
         }
-        let owners = truth.state.vms.values();
+        let owners = truth.state.vms.records();
         truth.holders = owners.map(|vm| (vm.id, vm.ownership.owner)).collect();
         truth
     }
@@ -187,7 +187,7 @@ pub fn commit(world: &mut World, entry: Entry) {
         .len()
         .saturating_sub(world.truth.state.nodes.len());
     world.counts.removals += left as u64;
-    let gone = before.vms.values();
+    let gone = before.vms.records();
     for vm in gone
         .filter(|vm| !world.truth.state.vms.contains_key(&vm.id))
         .cloned()

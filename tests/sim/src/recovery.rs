@@ -272,7 +272,7 @@ impl World {
         self.find_disks_that_moved();
         self.compare_volumes();
         let asks = |vm: &&Vm| vm.unheard.is_some() && vm.held.is_some();
-        let asked = self.truth.state.vms.values().filter(asks);
+        let asked = self.truth.state.vms.records().filter(asks);
         for vm in asked.map(|vm| vm.id).collect::<Vec<_>>() {
             if self.truth.undeleted.contains(&vm) {
                 self.ask_to_delete(vm)
@@ -294,7 +294,7 @@ impl World {
         let state = self.truth.state.clone();
         for &volume in &state.unmeasured_volumes {
             let mut listing = VolumeListing::default();
-            let disks = state.vms.values().flat_map(|vm| &vm.disks);
+            let disks = state.vms.records().flat_map(|vm| &vm.disks);
             for disk in disks.filter(|disk| disk.volume == volume) {
                 let file = self.file(disk);
                 if let Some(found) = self.servers[file.server].disks.get(&file.name) {
@@ -309,7 +309,7 @@ impl World {
     /// Finds disks that were migrated after the recovered log ends, and restores the names that the log has.
     pub fn find_disks_that_moved(&mut self) {
         let state = self.truth.state.clone();
-        let disks = state.vms.values().flat_map(|vm| &vm.disks);
+        let disks = state.vms.records().flat_map(|vm| &vm.disks);
         for disk in disks.filter(|disk| disk.made) {
             let file = self.file(disk);
             if file.made != 0 {

@@ -63,8 +63,8 @@ impl World {
                 .collect(),
             vms: state
                 .vms
-                .keys()
-                .copied()
+                .records()
+                .map(|vm| vm.id)
                 .filter(|_| rng.random_ratio(2, 3))
                 .collect(),
             tags: BTreeSet::new(),

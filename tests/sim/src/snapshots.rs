@@ -24,7 +24,7 @@ pub struct BrokerWrite {
 impl World {
     /// A user takes two snapshots of the first VM, deletes the newer one, reverts to the older one, and starts over.
     pub fn use_snapshots(&mut self, step: u32) {
-        let vm = self.truth.state.vms.values().next();
+        let vm = self.truth.state.vms.records().next();
         let Some(vm) = vm.filter(|_| self.now < self.calm_at || self.drill.is_some() && step < 4)
         else {
             return;
@@ -92,7 +92,7 @@ impl World {
     /// Remembers what the disks hold at each snapshot that the last entry has recorded as taken.
     pub fn remember_snapshots(&mut self) {
         let mut taken = Vec::new();
-        for vm in self.truth.state.vms.values() {
+        for vm in self.truth.state.vms.records() {
             for snapshot in vm.snapshots.iter().filter(|snapshot| snapshot.taken) {
                 if !self.truth.snapshots.contains_key(&snapshot.id) {
                     let disks = self.files(vm).into_iter().map(|file| {

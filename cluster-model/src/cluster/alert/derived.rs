@@ -162,7 +162,10 @@ fn of_table(state: &ClusterState, table: Table, reader: &dyn Reader) -> Option<S
 }
 
 fn of_shutdown(state: &ClusterState, actor: &str) -> String {
-    let owned = state.vms.values().filter(|vm| vm.ownership.owner.is_some());
+    let owned = state
+        .vms
+        .records()
+        .filter(|vm| vm.ownership.owner.is_some());
     let progress = match owned.count() {
         0 => "its VMs start after the hosts have rebooted".to_owned(),
         count => format!("has yet to stop {}", counted(count, "VM")),

@@ -84,7 +84,7 @@ fn gateway_name(state: &ClusterState, node: NodeId, volume: VolumeId) -> Option<
 
 /// Counts the VMs that should run and have a disk on a volume.
 fn waiting(state: &ClusterState, volume: VolumeId) -> usize {
-    let wait = state.vms.values().filter(|vm| {
+    let wait = state.vms.records().filter(|vm| {
         vm.desired == Desired::Running && vm.disks.iter().any(|disk| disk.volume == volume)
     });
     wait.count()

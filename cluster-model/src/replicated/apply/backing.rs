@@ -299,7 +299,7 @@ impl ClusterState {
         let is_it =
             |backing: Option<&Backing>| backing.is_some_and(|it| it.image == *name && counts(it));
         let mut users = Vec::new();
-        for vm in self.vms.values() {
+        for vm in self.vms.records() {
             let mut moved = vm.left_behind.iter().filter(|file| file.keep);
             let current = vm.disks.iter().filter_map(|disk| disk.backing.as_deref());
             let current: Vec<&Backing> = current.filter(|it| is_it(Some(*it))).collect();

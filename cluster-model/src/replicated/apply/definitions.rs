@@ -109,7 +109,7 @@ impl ClusterState {
 
     /// Drops pending definitions after a recovery, because another VM may have taken their files.
     pub(super) fn forget_pending(&mut self, entry: &Entry<'_>) {
-        let waiting = self.vms.values().filter(|vm| vm.pending.is_some());
+        let waiting = self.vms.records().filter(|vm| vm.pending.is_some());
         for vm in waiting.cloned().collect::<Vec<_>>() {
             let kept: Vec<Disk> = vm.files_promised().filter(|disk| disk.made).collect();
             self.keep_disks(entry, &vm, &kept);

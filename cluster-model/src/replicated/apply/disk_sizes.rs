@@ -99,7 +99,7 @@ impl ClusterState {
         let exported = self.remotes.exports.values().filter_map(Export::record);
         let disks = self
             .vms
-            .values()
+            .records()
             .chain(exported)
             .flat_map(Vm::reserved_disks);
         let disks = disks.map(|disk| (disk.volume, &disk.path, disk.size_bytes));

@@ -260,7 +260,7 @@ impl ClusterState {
             let pcs = vm.specs().filter_map(|spec| spec.boot.pc());
             pcs.flat_map(QemuConfig::images).any(|image| image == name)
         };
-        if let Some(vm) = self.vms.values().find(reads_it) {
+        if let Some(vm) = self.vms.records().find(reads_it) {
             return bad(text!(ImageInUse, vm = vm.name, name));
         }
         Ok(())
@@ -288,7 +288,7 @@ impl ClusterState {
     }
 
     fn to_be_filled_from(&self, name: &Name) -> Option<&Vm> {
-        let mut vms = self.vms.values();
+        let mut vms = self.vms.records();
         vms.find(|vm| {
             let mut unmade = vm.reserved_disks().filter(|disk| !disk.made);
             unmade.any(|disk| disk.image.as_deref() == Some(name.as_str()))

@@ -171,7 +171,7 @@ impl ClusterState {
 
     /// Carries out a command that must not clear `node` as the home of any VM.
     fn keep_homes(&mut self, entry: &mut Entry<'_>, command: &Command, node: NodeId) -> Applied {
-        let at_home = self.vms.values().filter(|vm| vm.home == Some(node));
+        let at_home = self.vms.records().filter(|vm| vm.home == Some(node));
         let at_home: Vec<VmId> = at_home.map(|vm| vm.id).collect();
         let outcome = self.dispatch(entry, command)?;
         for vm in at_home {

@@ -16,7 +16,7 @@ const NETWORKS_MAX: usize = 4_096;
 impl ClusterState {
     /// Lists the VMs with a current or pending NIC on this network or bridge.
     pub fn plugged_into<'s>(&'s self, name: &'s Name) -> impl Iterator<Item = &'s Vm> {
-        self.vms.values().filter(move |vm| {
+        self.vms.records().filter(move |vm| {
             let mut nics = vm.specs().flat_map(|spec| &spec.nics);
             nics.any(|nic| nic.bridge == name.as_str())
         })

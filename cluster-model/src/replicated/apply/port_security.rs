@@ -36,7 +36,7 @@ impl ClusterState {
             // VMs with the same tags have the same operators, who may move an address between them.
             let others = self
                 .vms
-                .values()
+                .records()
                 .filter(|it| it.id != vm && it.spec.tags != spec.tags);
             let others = others.flat_map(|it| it.specs());
             if !own.flat_map(|it| &it.nics).any(is_kept)

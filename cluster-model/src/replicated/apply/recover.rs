@@ -66,7 +66,7 @@ impl ClusterState {
         }
         let unowned: Vec<VmId> = self
             .vms
-            .values()
+            .records()
             .filter(|vm| vm.ownership.since != entry.index)
             .map(|vm| vm.id)
             .collect();
@@ -90,7 +90,7 @@ impl ClusterState {
                 left.of = format!("trash/{}", left.of);
             }
         }
-        let vms: Vec<VmId> = self.vms.keys().copied().collect();
+        let vms: Vec<VmId> = self.vms.records().map(|vm| vm.id).collect();
         let void = vms.into_iter().map(|vm| self.distrust_record(entry, vm));
         let void = match void.sum::<usize>() {
             0 => String::new(),

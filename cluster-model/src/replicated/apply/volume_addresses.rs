@@ -69,7 +69,7 @@ impl ClusterState {
                 || self.open_migration(vm.id).is_some();
             may_be_written && uses(vm)
         };
-        let active = self.vms.values().filter(is_active).take(NAMED_MAX);
+        let active = self.vms.records().filter(is_active).take(NAMED_MAX);
         let active: Vec<&str> = active.map(|vm| vm.name.as_str()).collect();
         if !active.is_empty() {
             return refuse(text!(VolumeHasActiveVms, name, vms = active.join(", ")));
@@ -97,7 +97,7 @@ impl ClusterState {
         let recorded = self.scheduling.lost_writers.iter();
         let recorded = recorded.flat_map(|(node, vms)| vms.iter().map(move |vm| (*node, vm)));
         let recorded = recorded.filter_map(|(node, vm)| Some((node, self.vms.get(vm)?)));
-        let unfenced = self.vms.values();
+        let unfenced = self.vms.records();
         let unfenced = unfenced.filter_map(|vm| Some((vm.unfenced?, vm)));
         // A node that is back has ended the monitor, and a removed one cannot be confirmed off any more.
         let unfenced = unfenced.filter(|(host, _)| self.is_lost(host));
@@ -155,7 +155,7 @@ impl ClusterState {
     fn trackers_on(&self, volume: VolumeId) -> Vec<(VmId, SnapshotId)> {
         let is_on_volume = |vm: &&Vm| vm.disks.iter().any(|disk| disk.volume == volume);
         let mut trackers = Vec::new();
-        for vm in self.vms.values().filter(is_on_volume) {
+        for vm in self.vms.records().filter(is_on_volume) {
             let live = vm.snapshots.iter().filter(|it| !it.deleted);
             let live = live.filter(|it| it.keeps == SnapshotKind::Changes);
             trackers.extend(live.map(|it| (vm.id, it.id)));

@@ -153,7 +153,7 @@ impl ClusterState {
             .collect();
         // A stopped fill without a fence relies on being the only host.
         let ends_fills = before.allows_stopped_fill() && !after.allows_stopped_fill();
-        for vm in self.vms.values().filter(|vm| self.uses_volume(vm, id)) {
+        for vm in self.vms.records().filter(|vm| self.uses_volume(vm, id)) {
             let preparer = self.preparation_runner(vm);
             let destination = self.open_migration(vm.id).map(|it| it.to);
             let hosts = [

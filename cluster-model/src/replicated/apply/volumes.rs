@@ -213,7 +213,7 @@ impl ClusterState {
         });
         let users: Vec<String> = self
             .vms
-            .values()
+            .records()
             .filter(|vm| {
                 let coming = self.active_migration(vm.id).map(|known| known.disks.iter());
                 let mut disks = vm.reserved_disks().chain(coming.into_iter().flatten());

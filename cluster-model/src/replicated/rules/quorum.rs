@@ -84,7 +84,7 @@ pub fn may_power_off_without(
         .filter(|&id| !away.contains(&id) && is(id, |node| node.duty != MaintenanceState::Active))
         .collect();
     let most = |off: usize| (state.voters.len() - off) * 2 > state.voters.len();
-    let is_empty = || state.vms.values().all(|vm| vm.ownership.owner.is_none());
+    let is_empty = || state.vms.records().all(|vm| vm.ownership.owner.is_none());
     if state.nodes.len() == 1 && !state.remotes.peers.is_empty() && is_empty() {
         // A standalone host whose VMs have moved to its remotes.
         Ok(())

@@ -54,7 +54,7 @@ impl ClusterState {
 
     /// Explains why the device at a volume's address cannot become a volume, if a VM has it.
     pub fn passed_lun_conflict(&self, url: &str) -> Option<String> {
-        self.vms.values().find_map(|vm| {
+        self.vms.records().find_map(|vm| {
             let lun = vm.passed_luns().find(|it| is_address_of(url, &it.wwid))?;
             Some(text!(LunIsPassed, wwid = lun.wwid, vm = vm.name))
         })

@@ -57,7 +57,7 @@ impl Table {
     /// Lists the tags of each entry.
     pub(crate) fn entries(self, state: &ClusterState) -> Vec<&BTreeSet<Name>> {
         match self {
-            Table::Vms => state.vms.values().map(|it| &it.spec.tags).collect(),
+            Table::Vms => state.vms.records().map(|it| &it.spec.tags).collect(),
             Table::Operations => state.open_operations().map(|it| &it.tags).collect(),
             Table::Migrations => {
                 let open = state.migrations.values().filter(|it| it.is_open());

@@ -5,6 +5,7 @@
 mod indexing;
 mod keys;
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Map;
 use std::ops::{Deref, Index};
@@ -17,9 +18,8 @@ pub(crate) use self::keys::Key;
 use super::{Ownership, Vm};
 use crate::ids::{Name, NodeId, VmId};
 
-// Unlike `impl Iterator`, these keep the traits of the map's iterators, and end their borrow at their last use.
-type Values<'a> = Map<btree_map::Values<'a, VmId, Arc<Vm>>, fn(&Arc<Vm>) -> &Vm>;
-type Iter<'a> = std::iter::Zip<btree_map::Keys<'a, VmId, Arc<Vm>>, Values<'a>>;
+// Unlike `impl Iterator`, this keeps the traits of the map's iterator, and ends its borrow at its last use.
+type Records<'a> = Map<btree_map::Values<'a, VmId, Arc<Vm>>, fn(&Arc<Vm>) -> &Vm>;
 
 /// All VMs by ID. Serialization and comparison ignore the indexes.
 #[derive(Clone, Debug, Default)]
@@ -36,11 +36,17 @@ pub struct Vms {
 }
 
 impl Vms {
-    pub fn get(&self, id: &VmId) -> Option<&Vm> {
+    pub fn get<Q: Ord + ?Sized>(&self, id: &Q) -> Option<&Vm>
+    where
+        VmId: Borrow<Q>,
+    {
         self.all.get(id).map(|vm| &**vm)
     }
 
-    pub fn contains_key(&self, id: &VmId) -> bool {
+    pub fn contains_key<Q: Ord + ?Sized>(&self, id: &Q) -> bool
+    where
+        VmId: Borrow<Q>,
+    {
         self.all.contains_key(id)
     }
 
@@ -52,17 +58,10 @@ impl Vms {
         self.all.is_empty()
     }
 
-    pub fn keys(&self) -> btree_map::Keys<'_, VmId, Arc<Vm>> {
-        self.all.keys()
-    }
-
-    pub fn values(&self) -> Values<'_> {
+    /// All VMs, by ID. Unlike the iterators of the [`Deref`] target, this copies nothing.
+    pub fn records(&self) -> Records<'_> {
         let record: fn(&Arc<Vm>) -> &Vm = |vm| vm.as_ref();
         self.all.values().map(record)
-    }
-
-    pub fn iter(&self) -> Iter<'_> {
-        self.keys().zip(self.values())
     }
 
     pub fn insert(&mut self, id: VmId, vm: Vm) {
@@ -210,20 +209,29 @@ impl Vms {
     }
 }
 
-impl Index<&VmId> for Vms {
+impl<Q: Ord + ?Sized> Index<&Q> for Vms
+where
+    VmId: Borrow<Q>,
+{
     type Output = Vm;
 
-    fn index(&self, id: &VmId) -> &Vm {
+    fn index(&self, id: &Q) -> &Vm {
         &self.all[id]
     }
 }
 
 /// Serves programs that were written for earlier releases. It copies every record, so add a method above instead.
+/// A method that hides one of the map's must have the same signature.
 impl Deref for Vms {
     type Target = BTreeMap<VmId, Vm>;
 
     fn deref(&self) -> &BTreeMap<VmId, Vm> {
-        let copy = || self.iter().map(|(id, vm)| (*id, vm.clone())).collect();
+        let copy = || {
+            self.all
+                .iter()
+                .map(|(id, vm)| (*id, Vm::clone(vm)))
+                .collect()
+        };
         let plain: &Arc<BTreeMap<VmId, Vm>> = self.plain.get_or_init(|| Arc::new(copy()));
         plain.as_ref()
     }
@@ -317,7 +325,12 @@ mod tests {
         let mut world = World::new(1, 1_024);
         let id = world.create("a", 64);
         let vms = &mut world.state.vms;
-        let check = |vms: &Vms| assert!(Deref::deref(vms).iter().eq(vms.iter()));
+        let check = |vms: &Vms| {
+            let _: btree_map::Keys<'_, VmId, Vm> = vms.keys();
+            let _: btree_map::Iter<'_, VmId, Vm> = vms.iter();
+            let values: btree_map::Values<'_, VmId, Vm> = vms.values();
+            assert!(values.eq(vms.records()));
+        };
         check(vms);
         vms.get_mut(&id).unwrap().spec.priority += 1;
         check(vms);

@@ -277,7 +277,7 @@ impl Template {
         ] {
             state.suppose(&command)?;
         }
-        let vm = std::mem::take(&mut state.vms).values().next().cloned();
+        let vm = std::mem::take(&mut state.vms).records().next().cloned();
         state.voters.clear();
         state.events.clear();
         match (state.nodes.pop_first(), state.volumes.pop_first(), vm) {

@@ -193,7 +193,7 @@ fn needs(state: &ClusterState, node: NodeId, volume: VolumeId) -> bool {
         let migration = state.active_migration(vm.id);
         migration.is_some_and(|migration| migration.to == node)
     };
-    state.vms.values().any(|vm| {
+    state.vms.records().any(|vm| {
         volumes_of(state, vm).any(|used| used == volume)
             && (vm.ownership.owner == Some(node) || coming(vm))
     })

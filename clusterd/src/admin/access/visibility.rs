@@ -36,7 +36,10 @@ pub(in crate::admin) fn recount_volume(
     if principal.narrowed_to().is_none() {
         return;
     }
-    let owned = state.vms.values().filter(|vm| vm.ownership.owner.is_some());
+    let owned = state
+        .vms
+        .records()
+        .filter(|vm| vm.ownership.owner.is_some());
     let disks = owned
         .filter(|vm| principal.sees(vm))
         .flat_map(|vm| &vm.disks);
@@ -49,7 +52,7 @@ pub(in crate::admin) fn tags_in_scope(
     state: &ClusterState,
 ) -> Option<BTreeSet<Name>> {
     let own = principal.narrowed_to()?;
-    let visible = state.vms.values().filter(|vm| principal.sees(vm));
+    let visible = state.vms.records().filter(|vm| principal.sees(vm));
     Some(
         visible
             .flat_map(|vm| &vm.spec.tags)

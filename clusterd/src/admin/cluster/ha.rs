@@ -31,7 +31,7 @@ fn pausing(state: &ClusterState, soft: &SoftState) -> Vec<PausingVm> {
             reason: state.storage_lease_obstacle(vm).or_else(too_old)?,
         })
     };
-    let vms = (state.vms.values()).filter(|_| state.settings.storage_leases);
+    let vms = (state.vms.records()).filter(|_| state.settings.storage_leases);
     (vms.filter(|vm| vm.spec.on_isolation == OnIsolation::Freeze))
         .filter_map(pausing)
         .collect()

@@ -225,7 +225,7 @@ fn restored_spec(
         ));
     }
     let macs: Vec<_> = spec.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
-    let original = state.vms.values().find(|vm| {
+    let original = state.vms.records().find(|vm| {
         let mut nics = vm.spec.nics.iter();
         let has_uuid = spec.uuid == Some(vm.uuid().to_string());
         vm.name != *name && (has_uuid || nics.any(|nic| macs.contains(&parse_mac(&nic.mac))))

@@ -63,7 +63,7 @@ fn view(
                 verify_error: worded(&verification.error.unwrap_or_default()),
             }
         });
-    let vms = state.vms.values().filter(|vm| schedule.names(vm));
+    let vms = state.vms.records().filter(|vm| schedule.names(vm));
     ScheduleView {
         name: name.to_string(),
         spec: Some(wire::ScheduleSpec {

@@ -49,7 +49,7 @@ fn view(
             error: worded(&run.error.unwrap_or_default()),
         }
     });
-    let listed = state.vms.values();
+    let listed = state.vms.records();
     let listed: Vec<&Vm> = listed
         .filter(|vm| spec.vms.contains_key(&vm.uuid()))
         .collect();

@@ -96,7 +96,7 @@ impl RemotesService {
             return Ok(Done { log_index });
         };
         // The lost cluster may have written the disks of VMs that this one lists too.
-        for vm in state.vms.values() {
+        for vm in state.vms.records() {
             let is_its = |it: &&OwnerRecord| {
                 it.vm == vm.uuid() && state.owner_conflict(vm, volume, it).is_some()
             };

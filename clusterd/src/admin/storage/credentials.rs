@@ -157,7 +157,7 @@ impl AdminService {
         // An SMB server ignores case and trailing dots, and knows short names. None may lead to a recorded file.
         let disks = state
             .vms
-            .values()
+            .records()
             .flat_map(|vm| vm.reserved_disks())
             .map(|it| (it.volume, &it.path));
         let mut recorded = disks.chain(state.leftovers.values().map(|it| (it.volume, &it.path)));

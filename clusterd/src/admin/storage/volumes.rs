@@ -319,7 +319,7 @@ impl AdminService {
         // The log's refusal advises a storage move, which no node could perform.
         let is_user = |vm: &&Vm| vm.disks.iter().any(|disk| disk.volume == volume);
         if let Some(advice) = state.orphan_advice(known)
-            && let Some(vm) = state.vms.values().find(is_user)
+            && let Some(vm) = state.vms.records().find(is_user)
         {
             let message = format!("volume `{}` is in use by {}; {advice}", known.name, vm.name);
             return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
@@ -344,7 +344,7 @@ impl AdminService {
         };
         let vms = state
             .vms
-            .values()
+            .records()
             .filter(|vm| only.is_none_or(|only| only == vm.id) && principal.sees(vm))
             .map(|vm| (vm.id.0, vm));
         let (vms, next_page) = page::cut(request.page, page::OBJECTS_MAX, vms)?;

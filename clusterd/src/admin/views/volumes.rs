@@ -9,7 +9,7 @@ use proto::broker::ListedDisk;
 pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
     let leases = state
         .vms
-        .values()
+        .records()
         .filter(|vm| vm.ownership.owner.is_some())
         .flat_map(|vm| &vm.disks)
         .filter(|disk| disk.volume == volume.id)

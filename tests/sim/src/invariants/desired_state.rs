@@ -13,7 +13,7 @@ pub fn check(world: &mut World, before: &ClusterState, command: &Command) {
         return;
     }
     let state = &world.truth.state;
-    let changed = state.vms.values().find(|vm| {
+    let changed = state.vms.records().find(|vm| {
         let known = before.vms.get(&vm.id);
         // A disk export ends with the monitor that serves it.
         known.is_some_and(|known| known.desired != vm.desired && !known.exported)

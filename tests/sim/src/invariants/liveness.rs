@@ -43,7 +43,7 @@ pub fn check(world: &mut World) {
         return world.violate("void monitors end", what);
     }
     let undeleted = world.truth.undeleted.clone();
-    for vm in state.vms.values().filter(|vm| !undeleted.contains(&vm.id)) {
+    for vm in state.vms.records().filter(|vm| !undeleted.contains(&vm.id)) {
         // A former owner that cannot reach its storage may still run a copy with `run-until-fenced`.
         let runs = world.executing().find(|(node, monitor)| {
             monitor.phase.is_running()

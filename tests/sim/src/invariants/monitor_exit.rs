@@ -9,7 +9,7 @@ use crate::world::{World, node_id};
 /// executes.
 pub fn note(world: &mut World) {
     let truth = &mut world.truth;
-    let at_once = truth.state.vms.values().filter(|vm| {
+    let at_once = truth.state.vms.records().filter(|vm| {
         vm.leaves
             || vm.stop_forced && vm.desired == Desired::Stopped
             || memory_lost(&truth.state, vm)

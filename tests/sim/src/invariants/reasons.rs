@@ -56,7 +56,7 @@ fn changed(before: &ClusterState, state: &ClusterState) -> BTreeSet<Object> {
             changed.insert(Object::Node(node.id));
         }
     }
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let known = before.vms.get(&vm.id);
         let same = known.is_some_and(|known| {
             let (old, new) = (&known.ownership, &vm.ownership);
@@ -89,7 +89,7 @@ fn unexplained(before: &ClusterState, state: &ClusterState) -> Option<String> {
     }
     let held = state
         .vms
-        .values()
+        .records()
         .find(|vm| vm.held.as_deref().is_some_and(empty));
     held.map(|vm| format!("{} is held without a reason", vm.id))
 }

@@ -20,7 +20,7 @@ pub fn granted(world: &mut World, before: &ClusterState) {
     let now = world.now;
     let truth = &mut world.truth;
     let mut wrong = None;
-    for vm in truth.state.vms.values() {
+    for vm in truth.state.vms.records() {
         let known = before.vms.get(&vm.id).map(|vm| vm.ownership.token);
         if known == Some(vm.ownership.token) {
             continue;

@@ -11,7 +11,7 @@ pub fn check(world: &mut World, before: &ClusterState) {
     if state.token_last < before.token_last {
         wrong = Some(format!("the counter fell to {}", state.token_last));
     }
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let Some(known) = before.vms.get(&vm.id) else {
             continue;
         };

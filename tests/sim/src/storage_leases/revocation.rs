@@ -51,7 +51,7 @@ impl World {
             std::mem::take(&mut daemon.revocations),
         );
         let mut revocations = BTreeMap::new();
-        for vm in state.vms.values() {
+        for vm in state.vms.records() {
             let Some(FormerOwner { token, .. }) = state.former_owner(vm) else {
                 continue;
             };

@@ -80,7 +80,7 @@ impl ClusterState {
 
     fn readers_of<'s>(&'s self, image: &'s Image) -> impl Iterator<Item = &'s Vm> {
         self.vms
-            .values()
+            .records()
             .filter(move |vm| self.images_of(vm).any(|it| it == image))
     }
 

@@ -56,7 +56,7 @@ impl ClusterState {
     /// Leaves a removed schedule's snapshots to the user, so that a later one of the same name does not delete them.
     fn disown_snapshots(&mut self, name: &Name) {
         let is_own = |schedule: &Option<Name>| schedule.as_ref() == Some(name);
-        let vms = self.vms.values();
+        let vms = self.vms.records();
         let vms = vms.filter(|vm| vm.snapshots.iter().any(|it| is_own(&it.schedule)));
         for id in vms.map(|vm| vm.id).collect::<Vec<_>>() {
             let snapshots = self.vms.get_mut(&id).into_iter();

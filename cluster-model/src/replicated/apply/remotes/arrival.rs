@@ -252,7 +252,7 @@ impl Importer<'_> {
         let (state, address) = (self.state, self.offer.birth.vm);
         let mut others = state
             .vms
-            .values()
+            .records()
             .filter(|other| has_vsock(vm) && has_vsock(other));
         match others.find(|other| state.birth_of(other.id).vm == address) {
             Some(other) => refuse(text!(RemoteVsockTaken, other = other.name)),

@@ -536,7 +536,7 @@ impl ClusterState {
                 .filter_map(|disk| self.volumes.get(&disk.volume));
             other.role != NodeRole::Witness && volumes.all(|volume| volume.reaches(other.id))
         };
-        let stopped = self.vms.values().filter(move |vm| {
+        let stopped = self.vms.records().filter(move |vm| {
             let hosts = self.nodes.values().filter(|other| can_start(vm, other));
             vm.ownership.owner.is_none()
                 && self.remotes.import_of(vm.id).is_none()

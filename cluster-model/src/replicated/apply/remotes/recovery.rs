@@ -41,7 +41,7 @@ impl ClusterState {
         for peer in remotes.peers.values_mut() {
             peer.must_ask = true;
         }
-        for vm in self.vms.values().filter(|_| !remotes.peers.is_empty()) {
+        for vm in self.vms.records().filter(|_| !remotes.peers.is_empty()) {
             remotes
                 .unconfirmed
                 .entry(vm.id)

@@ -45,7 +45,7 @@ impl ClusterState {
         records: &FileRecords,
     ) -> Comparison {
         let waits = |vm: &&Vm| vm.unchecked_volumes().any(|other| other == volume);
-        let vms = self.vms.values().filter(waits);
+        let vms = self.vms.records().filter(waits);
         // The files of an unfinished import exist before they are complete.
         let arrived = (vms.clone()).filter(|vm| self.remotes.import_of(vm.id).is_none());
         let disks = arrived

@@ -74,7 +74,7 @@ impl ClusterState {
                 && (volumes.any(|volume| self.unmeasured_volumes.contains(volume))
                     || possibly_created(vm).next().is_some())
         };
-        let vms = self.vms.values().filter(is_unverified).map(|vm| vm.id);
+        let vms = self.vms.records().filter(is_unverified).map(|vm| vm.id);
         for vm in vms.collect::<Vec<_>>() {
             self.require_comparison(entry, vm);
         }

@@ -28,7 +28,7 @@ impl ClusterState {
                 .extend(files.chain(left.map(|it| &it.path)).cloned());
             (vm.id, search)
         };
-        let vms = self.vms.values().filter(|_| self.level >= FILE_RECORDS);
+        let vms = self.vms.records().filter(|_| self.level >= FILE_RECORDS);
         vms.map(search_of).collect()
     }
 

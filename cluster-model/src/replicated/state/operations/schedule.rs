@@ -121,7 +121,7 @@ impl Schedule {
         let test_vms: Vec<VmId> = test_vms.collect();
         let vms = state
             .vms
-            .values()
+            .records()
             .filter(move |vm| !test_vms.contains(&vm.id));
         vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
     }

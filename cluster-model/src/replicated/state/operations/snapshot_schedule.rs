@@ -60,7 +60,7 @@ impl SnapshotSchedule {
 
     /// The VMs that it covers. One that has never had data needs no snapshot.
     pub fn vms<'s>(&'s self, state: &'s ClusterState) -> impl Iterator<Item = &'s Vm> {
-        let vms = state.vms.values();
+        let vms = state.vms.records();
         vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
     }
 

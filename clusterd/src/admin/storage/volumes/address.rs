@@ -225,7 +225,7 @@ fn check_fills(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Resu
         Some((disk, map))
     });
     let maps: std::collections::BTreeMap<_, _> = maps.collect();
-    for disk in state.vms.values().flat_map(|vm| vm.reserved_disks()) {
+    for disk in state.vms.records().flat_map(|vm| vm.reserved_disks()) {
         let Some(backing) = &disk.backing else {
             if let Some(map) = maps.get(&*disk.path).filter(|_| disk.volume == volume.id) {
                 return Err(refuse(format!(
@@ -255,7 +255,7 @@ pub(super) fn check_complete(
     files: &FileSizes,
 ) -> Result<(), Status> {
     check_fills(state, volume, files)?;
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
         let snapshots = snapshots.flat_map(|it| &it.files).map(|file| (file, 0));

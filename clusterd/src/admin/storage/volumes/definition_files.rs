@@ -185,7 +185,7 @@ impl Stored {
             }
         })?;
         // A deleted VM may have been restored from a backup, onto another volume.
-        new.superseded = Some(match state.vms.values().find(|vm| self.describes(vm)) {
+        new.superseded = Some(match state.vms.records().find(|vm| self.describes(vm)) {
             Some(vm) => Superseded::Moved(Stored::of(state, vm, volume).disks()),
             None => fate,
         });
@@ -334,7 +334,7 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
         vm.reserved_disks()
             .any(|disk| disk.made && disk.volume == volume.id)
     };
-    let vms = state.vms.values().filter(is_there);
+    let vms = state.vms.records().filter(is_there);
     let vms = vms.filter(|vm| state.remotes.import_of(vm.id).is_none());
     vms.map(|vm| {
         (
@@ -347,7 +347,7 @@ pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
 
 /// The cluster's VMs, by the file names of their definitions.
 pub(super) fn existing_vms(state: &ClusterState) -> BTreeMap<String, &Vm> {
-    let vms = state.vms.values();
+    let vms = state.vms.records();
     vms.map(|vm| (definitions::file_name(vm.uuid()), vm))
         .collect()
 }
@@ -382,7 +382,7 @@ pub(super) fn unattached(
 
 /// Replaces the wanted definitions of stale records with the stored ones, which may be newer.
 pub(super) fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted: &mut Definitions) {
-    for vm in state.vms.values().filter(|vm| vm.stale.is_some()) {
+    for vm in state.vms.records().filter(|vm| vm.stale.is_some()) {
         let name = definitions::file_name(vm.uuid());
         match stored.get(&name) {
             Some(definition) => wanted.insert(name, definition.clone()),
@@ -406,7 +406,7 @@ pub async fn listing(
         Some((uuid, definition.disks()))
     });
     let listed = BTreeMap::from([(volume.id, files.clone())]);
-    let reports = state.vms.values().filter_map(|vm| {
+    let reports = state.vms.records().filter_map(|vm| {
         let definition = stored.get(&definitions::file_name(vm.uuid()))?;
         let is_foreign = definition.is_foreign(state, volume);
         let history = definition
