@@ -116,7 +116,9 @@ impl<'s> Pacing<'s> {
             vm.ownership.cause,
             OwnershipCause::NodeLost | OwnershipCause::NodeRebooted
         );
-        let is_queued_by_node = is_failover && self.has_start_queues && !is_failing;
+        // No slot becomes free until the node's queue is empty, so an important VM joins that queue.
+        let overtakes = *starting > slots && vm.spec.priority > DEFAULT_PRIORITY;
+        let is_queued_by_node = (is_failover || overtakes) && self.has_start_queues && !is_failing;
         let is_free = is_queued_by_node || slots == 0 || *starting < slots;
         *starting += u32::from(is_free);
         is_free
@@ -132,9 +134,12 @@ fn is_ready(vm: &Vm, times: &BootTimes, observed: &Observed) -> bool {
     let has_passed =
         |since_ms, seconds: u32| observed.elapsed_ms(since_ms) >= u64::from(seconds) * 1_000;
     let answers = policy.ready == Readiness::Running || observed.agents.contains(&vm.id);
-    has_passed(times.placed_at_ms, policy.ready_timeout_s)
-        || answers
-            && times
-                .running_at_ms
-                .is_some_and(|since_ms| has_passed(since_ms, policy.ready_delay_s))
+    // The time in a node's start queue does not count, or a large failover would lose its start order.
+    if let Some(since_ms) = times.running_at_ms {
+        return has_passed(since_ms, policy.ready_timeout_s)
+            || (answers && has_passed(since_ms, policy.ready_delay_s));
+    }
+    let load = vm.ownership.owner.and_then(|it| observed.nodes.get(&it));
+    let may_be_queued = load.is_some_and(|it| it.processes.starting > 0 && !it.has_fault());
+    !may_be_queued && has_passed(times.placed_at_ms, policy.ready_timeout_s)
 }

@@ -283,6 +283,43 @@ fn a_failover_places_all_vms_in_one_pass() {
 }
 
 #[test]
+fn time_in_a_start_queue_does_not_count_towards_readiness() {
+    let mut world = World::new(2, 1_000);
+    let ordered = |order| {
+        sized(100, |spec| {
+            (spec.scheduling.start_order, spec.scheduling.ready) = (order, Readiness::Agent)
+        })
+    };
+    let db = world.running_with("db", ordered(1), N1);
+    let web = world.running_with("web", ordered(2), N1);
+    world.lose(N1);
+    assert_eq!(started(&world.schedule(&world.observed())), [db]);
+    let next = |world: &World, starting: u32| {
+        let mut observed = world.observed();
+        observed.nodes.entry(N2).or_default().processes.starting = starting;
+        started(&crate::scheduling::failover::plan(&world.state, &observed))
+    };
+    world.now_ms += 120_000;
+    assert_eq!(next(&world, 0), [web]);
+    assert!(next(&world, 20).is_empty());
+    world.activate(db);
+    assert!(next(&world, 0).is_empty());
+    world.now_ms += 120_000;
+    assert_eq!(next(&world, 20), [web]);
+}
+
+#[test]
+fn an_important_start_does_not_wait_for_a_whole_start_queue() {
+    let mut world = World::new(1, 10_000);
+    world.create("plain", 64);
+    let important = world.create("important", 64);
+    world.state.vms.get_mut(&important).unwrap().spec.priority = 900;
+    let mut observed = world.observed();
+    observed.nodes.entry(N1).or_default().processes.starting = 50;
+    assert_eq!(started(&world.schedule(&observed)), [important]);
+}
+
+#[test]
 fn slow_starts_keep_their_slots_and_a_timeout_leaves_one() {
     let mut world = World::new(1, 10_000);
     world.settings(|settings| settings.starts_max = 3);
