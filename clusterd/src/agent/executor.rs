@@ -22,6 +22,7 @@ use cluster_model::node::flow::{
 use cluster_model::scheduling::ladder;
 use cluster_model::{ClusterState, MigrationId, Vm, VmId};
 use host_util::failpoint;
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::readiness_timer::ReadinessTimer;
@@ -46,6 +47,7 @@ pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ende
         state: flow.state().clone(),
         context,
         building: None,
+        queued: None,
         san,
         asked_ready: None,
         skips_fill: false,
@@ -90,6 +92,8 @@ pub(super) async fn run(context: AgentContext, san: San, mut flow: Flow) -> Ende
         answer = match executor.step(flow.act(), step).await {
             Ok(answer) => answer,
             Err(error) => {
+                // A failed start must not wait for its turn, only to terminate its monitor.
+                drop(executor.queued.take());
                 let mut failure = executor.explain_disk_with_data(flow.act(), error.failure());
                 if let Some(Act::Start { vm, .. }) = flow.act()
                     && error.is_hosts_fault()
@@ -113,6 +117,8 @@ pub(super) struct Executor {
     /// The state that the acts were decided in.
     pub(super) state: Arc<ClusterState>,
     building: Option<JoinHandle<Result<Monitor, StepError>>>,
+    /// Dropping this ends `building` if that still waits in the start queue.
+    queued: Option<oneshot::Sender<()>>,
     /// Set while the flow polls a migration's destination.
     pub(super) asked_ready: Option<ReadinessTimer>,
     /// Set if the settle time before a fill was cut short, so that the fill must not write.

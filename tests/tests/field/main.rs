@@ -62,6 +62,7 @@ mod site_changes;
 mod snapshot_merges;
 mod snapshots;
 mod stale_records;
+mod start_queue;
 mod storage;
 mod storage_moves;
 mod system_disk;

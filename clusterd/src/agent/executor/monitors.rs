@@ -5,6 +5,8 @@ use std::time::Duration;
 use cluster_model::node::flow::Answer;
 use cluster_model::replicated::level::POST_COPY;
 use cluster_model::{ClusterState, Desired, MigrationId, Token, VmId};
+use host_util::failpoint;
+use tokio::sync::oneshot;
 
 use super::{Executor, copied_disks};
 use crate::agent::step_error::StepError;
@@ -61,7 +63,9 @@ impl Executor {
             let ports = vm.virtual_ports(migration.is_some());
             self.san.clone().connect(pc.san.luns.clone(), ports)
         });
-        let (turn, starts_max) = (Turn::of(vm), self.state.settings.starts_max);
+        let turn = Turn::of(vm, monitors.is_to_blame(id));
+        let starts_max = self.state.settings.starts_max;
+        let (queued, abandoned) = oneshot::channel::<()>();
         let log = self.context.log.clone();
         // The task outlives its flow, because cancelling it could leave a process untracked until the daemon restarts.
         // The monitor always enters the table, and the agent's next pass stops it if no flow needs it.
@@ -78,13 +82,16 @@ impl Executor {
                     biased;
                     slot = monitors.start_slot(turn, starts_max) => Some(slot),
                     () = withdrawal(&log, id, token) => return Err(StepError::Withdrawn),
+                    _ = abandoned => return Err(StepError::Withdrawn),
                 },
             };
+            failpoint::reach("agent.before_spawn").await?;
             match monitors.spawn(&name, file, migration.is_some()).await {
                 Err(error) if monitors.is_to_blame(id) => Err(StepError::Overloaded(error)),
                 started => Ok(started?),
             }
         }));
+        self.queued = Some(queued);
         Ok(())
     }
 

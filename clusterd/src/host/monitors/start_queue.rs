@@ -10,14 +10,17 @@ use tokio::sync::watch;
 /// A place in the queue. Tokens follow the scheduler's order, in which teams take turns up to the default priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
+    /// Otherwise two important VMs whose starts hang would take the slot in turn for ever.
+    has_failed: bool,
     priority: Reverse<u16>,
     token: Token,
     vm: VmId,
 }
 
 impl Turn {
-    pub(crate) fn of(vm: &Vm) -> Turn {
+    pub(crate) fn of(vm: &Vm, has_failed: bool) -> Turn {
         Turn {
+            has_failed,
             priority: Reverse(vm.spec.priority.max(DEFAULT_PRIORITY)),
             token: vm.ownership.token,
             vm: vm.id,
@@ -52,6 +55,7 @@ impl StartQueue {
             turns.waiting.insert(turn);
         });
         let mut changes = self.0.subscribe();
+        let mut is_logged = false;
         loop {
             let slots = limit() as usize;
             let is_admitted = self.0.send_if_modified(|turns| {
@@ -65,6 +69,9 @@ impl StartQueue {
             });
             if is_admitted {
                 return slot;
+            }
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::info!(vm = %turn.vm, "waiting for other VMs to start");
             }
             // The sender outlives this call.
             let _ = changes.changed().await;
@@ -91,17 +98,25 @@ mod tests {
 
     use super::*;
 
+    fn turn(number: u32, priority: u16, has_failed: bool) -> Turn {
+        Turn {
+            has_failed,
+            priority: Reverse(priority),
+            token: Token(number),
+            vm: VmId(number.into()),
+        }
+    }
+
+    #[test]
+    fn a_failed_start_goes_last() {
+        assert!(turn(2, 500, false) < turn(1, 1_000, true));
+    }
+
     #[test]
     fn a_free_slot_goes_to_the_most_important_vm_that_still_waits() {
         let queue = StartQueue::new();
-        let enter = |number: u32, priority: u16| {
-            let turn = Turn {
-                priority: Reverse(priority),
-                token: Token(number),
-                vm: VmId(number.into()),
-            };
-            Box::pin(queue.enter(turn, || 2))
-        };
+        let enter =
+            |number: u32, priority: u16| Box::pin(queue.enter(turn(number, priority, false), || 2));
         let first = enter(1, 1).now_or_never().unwrap();
         let _second = enter(2, 1).now_or_never().unwrap();
         let (mut low, mut high) = (enter(3, 1), enter(4, 2));
