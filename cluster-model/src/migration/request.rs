@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Larger requests are reduced to these limits, with a warning.
-pub(crate) const CHANNELS_MAX: u32 = 16;
+const CHANNELS_MAX: u32 = MigrationOptions::CHANNELS_MAX;
 const DOWNTIME_MS_MAX: u32 = 60_000;
 
 type Check = (&'static str, Result<(), Rejection>);

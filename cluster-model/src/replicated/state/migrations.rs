@@ -40,6 +40,9 @@ pub struct MigrationOptions {
 }
 
 impl MigrationOptions {
+    /// The most connections that a monitor accepts for one migration.
+    pub(crate) const CHANNELS_MAX: u32 = 16;
+
     /// Returns the effective options. Unset ones are inherited from the VM, then its node, then the cluster.
     #[must_use]
     pub fn in_force(&self, vm: &Vm, state: &ClusterState) -> MigrationOptions {

@@ -1,7 +1,6 @@
 //! Starts the operations of a migration.
 
 use crate::ids::{MigrationId, Token};
-use crate::migration::request::CHANNELS_MAX;
 use crate::node::agent::{FlowObservation, MonitorPhase, MonitorView, Side};
 use crate::node::flow::{Flow, FlowContext, OpStart, Step, WaitReason};
 use crate::replicated::settings::{Settings, Transport};
@@ -99,7 +98,7 @@ fn options_for_link(state: &ClusterState, vm: &Vm, migration: &Migration) -> Mig
             Some(
                 for_link
                     .min(facts.cpus / CPUS_PER_CHANNEL)
-                    .min(CHANNELS_MAX),
+                    .min(MigrationOptions::CHANNELS_MAX),
             )
         });
         options.channels = options.channels.max(usable.min().unwrap_or(0));
