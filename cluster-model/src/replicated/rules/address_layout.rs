@@ -87,19 +87,19 @@ impl AddressLayout {
     }
 }
 
-/// Whether the machine type has at least this version, in QEMU's or in Enterprise Linux's numbering.
+/// Whether the machine type has at least this version, in QEMU's or in Enterprise Linux's numbering. A type without a
+/// number, such as Ubuntu's `pc-q35-noble`, counts as the newest, whose layout is the largest.
 fn is_type_from(pc: &QemuConfig, upstream: [u32; 2], rhel: [u32; 2]) -> bool {
     let name = pc.machine_type.as_deref().unwrap_or_default();
-    let Some(version) = name.strip_prefix("pc-q35-") else {
-        return true;
-    };
+    let version = name.strip_prefix("pc-q35-").unwrap_or_default();
     let (version, first) = version
         .strip_prefix("rhel")
         .map_or((version, upstream), |version| (version, rhel));
-    version
+    let mut numbers = version
         .split('.')
         .map_while(|number| number.parse::<u32>().ok())
-        .ge(first)
+        .peekable();
+    numbers.peek().is_none() || numbers.ge(first)
 }
 
 /// The width of a node's addresses, if it is known. Emulated hosts report none.
@@ -169,4 +169,28 @@ pub(crate) fn width_at_start<'n>(
         .filter(|bits| *bits >= needed)
         .min()
         .unwrap_or(shared_bits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pc;
+
+    #[test]
+    fn machine_types_of_distributions_reserve_addresses_for_modules() {
+        for (machine_type, bits) in [
+            ("pc-q35-7.0", 40),
+            ("pc-q35-10.0", 41),
+            ("pc-q35-rhel8.6.0", 40),
+            ("pc-q35-rhel10.0.0", 41),
+            ("pc-q35-noble", 41),
+        ] {
+            let spec = pc(|config| {
+                config.machine_type = Some(machine_type.into());
+                config.compute.max_memory_mib = Some(931 * GIB);
+            });
+            let layout = AddressLayout::new(spec.boot.pc().unwrap(), 4 * GIB, true);
+            assert_eq!(layout.phys_bits, bits, "{machine_type}");
+        }
+    }
 }
