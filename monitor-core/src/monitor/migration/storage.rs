@@ -346,27 +346,4 @@ impl StorageCopy {
 }
 
 #[cfg(test)]
-mod tests {
-    use storage_disk::disk::{DiskSpec, LocalDisk};
-    use storage_disk::volume::VolumeUrl;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn unsearched_data_counts_as_left_until_it_is_marked() {
-        const SIZE: u64 = 128 << 10;
-        let directory = tempfile::tempdir().unwrap();
-        std::fs::write(directory.path().join("a.raw"), vec![1_u8; SIZE as usize]).unwrap();
-        let volume = VolumeUrl::Dir(directory.path().to_owned());
-        let spec = DiskSpec::new(volume, "a.raw".parse().unwrap(), 1, Token(1));
-        let file = Arc::new(LocalDisk::open(&spec).await.unwrap());
-        let disk = OutgoingDisk::disk(Arc::new(WatchedDisk::new(file, Vec::new())));
-        assert_eq!(disk.left_bytes(), SIZE);
-        // A reconnection repeats the call.
-        for marked in [Some((0, SIZE)), None] {
-            disk.find_data().await;
-            assert_eq!(DiskSource::take(&disk, SIZE), marked);
-            assert_eq!(disk.left_bytes(), 0);
-        }
-    }
-}
+mod tests;
