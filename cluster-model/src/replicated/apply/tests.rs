@@ -1,5 +1,6 @@
 //! Tests individual rules of `apply`.
 
+mod full_tables;
 mod random_logs;
 
 use std::collections::BTreeSet;
