@@ -123,8 +123,16 @@ fn reuse_segment(lun: &FullLun) {
 
 #[test]
 fn the_largest_disk_loads_in_large_concurrent_reads() {
-    const BYTES: u64 = 64 << 40;
-    let lun = FullLun::new(BYTES);
+    check_load(64 << 40);
+}
+
+#[test]
+fn a_map_loads_in_large_concurrent_reads() {
+    check_load(768 * GIB);
+}
+
+fn check_load(bytes: u64) {
+    let lun = FullLun::new(bytes);
     let (reads, waiting) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
     let counted = reads.clone();
     lun.before_reads(move |offset, _| {
@@ -137,11 +145,12 @@ fn the_largest_disk_loads_in_large_concurrent_reads() {
         }
     });
     let mut reader = Reader::open(&open(&lun), ON_LUN).unwrap();
-    // The disk has 8,192 MiB of records.
-    assert!(reads.load(Ordering::SeqCst) < 8192 + 16, "{reads:?}");
-    assert_eq!(reader.used_bytes().unwrap(), BYTES);
+    // 1 MiB of records describes 8 GiB.
+    let reads_max = (bytes / (8 * GIB)) as usize + 16;
+    assert!(reads.load(Ordering::SeqCst) < reads_max, "{reads:?}");
+    assert_eq!(reader.used_bytes().unwrap(), bytes);
     let mut last = [0];
-    reader.read_at(&mut last, BYTES - 1).unwrap();
+    reader.read_at(&mut last, bytes - 1).unwrap();
     assert_eq!(last, [1]);
 }
 

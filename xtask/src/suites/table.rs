@@ -63,6 +63,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::identity",
         "!tests/tests/field::images",
         "!tests/tests/field::imports",
+        "!tests/tests/field::lun_maps::the_largest_disk_loads_in_large_concurrent_reads",
         "!tests/tests/field::mail",
         "!tests/tests/field::members",
         "!tests/tests/field::migrations",
