@@ -38,7 +38,11 @@ impl Chain {
     pub(crate) fn refresh(&mut self, lun: &Lun) -> Result<()> {
         match self.reread_tail(lun)? {
             Some(tail) => self.follow(lun, tail),
-            None => Chain::load(lun, self.tail.file).map(|chain| *self = chain),
+            None => Chain::load(lun, self.tail.file).map(|mut chain| {
+                // Concurrent reads keep using this map, even if the caller then fails to read the size.
+                chain.map.size_bytes = self.map.size_bytes;
+                *self = chain;
+            }),
         }
     }
 

@@ -159,6 +159,36 @@ fn a_lost_write_cache_does_not_cut_an_open_file_short() {
 }
 
 #[test]
+fn a_former_writers_map_drops_its_unsaved_entries() {
+    let host = Host::format(&Array::new(2, 512));
+    let (file, first) = host.disk(33);
+    first.write_at(&[2], 40 * MIB).unwrap();
+    let kept = first.into_reader();
+    // The next writer gives the same slot to another block.
+    let second = Writer::claim(host.reader(file), host.pool.clone(), TOKEN).unwrap();
+    second.write_at(&[3], 50 * MIB).unwrap();
+    second.flush().unwrap();
+    let third = Writer::claim(kept, host.pool.clone(), TOKEN).unwrap();
+    for (block, expected) in [(32, 1), (40, 0), (50, 3)] {
+        let mut byte = [0xff];
+        third.read_at(&mut byte, block * MIB).unwrap();
+        assert_eq!(byte, [expected]);
+    }
+}
+
+#[test]
+fn a_failed_refresh_does_not_empty_the_map() {
+    let host = Host::format(&Array::new(1, 512));
+    let (file, writer) = host.disk(1);
+    // The unsaved entry forces a new load, and the deletion fails the step after it.
+    writer.write_at(&[2], MIB).unwrap();
+    let mut reader = writer.into_reader();
+    host.lun.delete(file, TOKEN).unwrap();
+    assert_fails!(reader.refresh(), LunError::NotFound);
+    assert_eq!(reader.next_known_data(0), Some(0..MIB));
+}
+
+#[test]
 fn a_claim_reads_only_the_end_of_a_loaded_map() {
     let reads = [2, 400].map(|segments| {
         let array = Array::new(segments + 1, 512);
