@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub use self::difference::LunDifference;
 use crate::ids::{LogIndex, NodeId, Token, VmId, VolumeId};
 pub use crate::replicated::command::{FoundFile, LunStep};
-use crate::replicated::state::{ClusterState, Disk, Vm};
+use crate::replicated::state::{ClusterState, Disk, Vm, VolumeKind};
 pub use crate::replicated::state::{
     FileStage, HostKey, LunFile, LunFileId, LunHost, LunRecord, SegmentSet, Standing,
 };
@@ -154,14 +154,24 @@ impl LunRecord {
 }
 
 impl ClusterState {
-    /// Whether a file is on a LUN, and so large that loading its block map needs time of its own.
-    pub fn may_have_large_map(&self, file: &Disk) -> bool {
+    /// Lists the volume, path and size of each of these disks, and of each image behind them, that is on a LUN and so
+    /// large that loading its block map needs time of its own.
+    pub fn large_maps<'a>(&'a self, disks: &[&'a Disk]) -> BTreeSet<(VolumeId, &'a str, u64)> {
         /// A smaller file has fewer than 256 records.
         const LARGE_BYTES: u64 = 8 << 30;
-        let volume = self.volumes.get(&file.volume);
-        file.made
-            && file.size_bytes >= LARGE_BYTES
-            && volume.is_some_and(|it| it.kind().has_lun_server())
+        let mut files = BTreeSet::new();
+        for &disk in disks {
+            if disk.made {
+                files.insert((disk.volume, disk.path.as_str(), disk.size_bytes));
+            }
+            let image = (disk.backing.as_ref()).and_then(|it| self.images.get(&it.image));
+            files.extend(image.map(|it| (it.volume, it.path.as_str(), it.size_bytes)));
+        }
+        files.retain(|(volume, _, size_bytes)| {
+            let kind = self.volumes.get(volume).map(|it| it.kind());
+            *size_bytes >= LARGE_BYTES && kind == Some(VolumeKind::Lun)
+        });
+        files
     }
 
     /// Describes each LUN that cannot grow until some hosts rescan it.
@@ -204,6 +214,45 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replicated::state::{Backing, Image};
+    use crate::testing::World;
+
+    #[test]
+    fn only_large_files_and_images_on_a_lun_have_large_maps() {
+        let mut world = World::new(1, 4_096);
+        let vm = world.running("a", 64, NodeId(1));
+        let mut disk = world.vm(vm).disks[0].clone();
+        let name = crate::Name::new("base").unwrap();
+        let image = Image {
+            kind: Default::default(),
+            volume: disk.volume,
+            path: "base.raw".into(),
+            size_bytes: 8 << 30,
+            token: Token(1),
+            through: NodeId(1),
+            at_ms: 1,
+            content: None,
+            fault: None,
+        };
+        disk.backing = Some(Box::new(Backing {
+            image: name.clone(),
+            image_bytes: image.size_bytes,
+            digest: String::new(),
+            linked: true,
+        }));
+        world.state.images.insert(name, image);
+        for (url, made, size_bytes, count) in [
+            ("lun:/dev/sdb", true, 8 << 30, 2),
+            ("lun:/dev/sdb", false, 8 << 30, 1),
+            ("lun:/dev/sdb", true, 1 << 30, 1),
+            ("dev:/dev/sdb?fence=scsi-pr", true, 8 << 30, 0),
+            ("dir:/srv", true, 8 << 30, 0),
+        ] {
+            world.state.volumes.get_mut(&disk.volume).unwrap().url = url.into();
+            (disk.made, disk.size_bytes) = (made, size_bytes);
+            assert_eq!(world.state.large_maps(&[&disk]).len(), count, "{url}");
+        }
+    }
 
     #[test]
     fn only_a_host_that_reaches_the_lun_grows_it() {

@@ -183,7 +183,8 @@ impl Executor {
                 let vm = self.received(vm, incoming)?;
                 // A destination has had its maps since its monitor started.
                 if incoming.is_none() {
-                    context.host.broker.load_maps(&self.state, &vm).await;
+                    let (files, broker) = (Vec::from_iter(vm.written()), &context.host.broker);
+                    broker.load_maps(&self.state, vm.id, files).await;
                 }
                 self.claim(act, &vm, token).await?;
             }
@@ -221,7 +222,8 @@ impl Executor {
             } => {
                 self.await_luns(Some(vm)).await;
                 let (received, broker) = (self.received(vm, incoming)?, &context.host.broker);
-                broker.load_maps(&self.state, &received).await;
+                let files = Vec::from_iter(received.written());
+                broker.load_maps(&self.state, vm, files).await;
                 drop(received);
                 self.spawn_monitor(vm, token, incoming).await?
             }
@@ -235,6 +237,7 @@ impl Executor {
             Step::ClaimRetired { vm, token } => {
                 let (vm, broker) = (self.vm(vm)?, &context.host.broker);
                 let files = self.state.files_to_seal(vm);
+                broker.load_maps(&self.state, vm.id, files.clone()).await;
                 broker.claim_files(&self.state, vm.id, files, token).await?;
             }
             Step::CommitRetired { vm, token } => {

@@ -52,6 +52,12 @@ pub(crate) async fn run(me: NodeId, log: Log, broker: Broker) {
 }
 
 async fn revoke(me: NodeId, log: &Log, broker: &Broker, id: VmId) -> Result<(), RevokeError> {
+    // The load can take long, so it precedes the checks.
+    let known = log.state();
+    if let Some(vm) = known.vms.get(&id) {
+        let disks = Vec::from_iter(&vm.disks);
+        broker.load_maps(&known, id, disks).await;
+    }
     // This replica may lag, and a claim would disturb a next owner.
     log.raft.read_index().await?;
     let state = log.state();

@@ -29,8 +29,8 @@ impl Flow {
     /// Returns the time for which a source waits for its destination's monitor.
     fn ready_patience_ns(&self) -> u64 {
         let files = self.vm_record().into_iter().flat_map(|vm| vm.written());
-        let large = files.filter(|it| self.state.may_have_large_map(it));
-        let gib: u64 = large.map(|it| it.size_bytes >> 30).sum();
+        let large = self.state.large_maps(&Vec::from_iter(files));
+        let gib: u64 = large.iter().map(|(.., bytes)| *bytes >> 30).sum();
         READY_PATIENCE_NS + gib * MAP_PATIENCE_NS_PER_GIB
     }
 

@@ -21,11 +21,16 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(6);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Broker {
-    /// Loads the maps of a VM's large files on LUNs, so that this counts against the timeout of neither a claim nor a
-    /// monitor's start. Waits for as long as the storage responds. Those steps report any problem with a file.
-    pub(crate) async fn load_maps(&self, state: &ClusterState, vm: &Vm) {
-        let large = Vec::from_iter(vm.written().filter(|it| state.may_have_large_map(it)));
-        let files = wire_files(state, vm.id, large, &self.relays).unwrap_or_default();
+    /// Loads the large maps of a VM's disks and their images, so that this counts against the timeout of neither a claim
+    /// nor a monitor's start. Waits while the load advances. Those steps report any problem with a file.
+    pub(crate) async fn load_maps(&self, state: &ClusterState, vm: VmId, disks: Vec<&Disk>) {
+        let mut files = Vec::new();
+        for (id, path, _) in state.large_maps(&disks) {
+            files.push(wire::File {
+                volume: Some(volume(state, &state.volumes[&id], &self.relays)),
+                path: path.to_owned(),
+            });
+        }
         if files.is_empty() {
             return;
         }
@@ -38,7 +43,7 @@ impl Broker {
                 if self.stat(files.clone()).await.is_err() {
                     break;
                 }
-                tracing::info!(vm = %vm.id, "loading the block maps of the VM's disks");
+                tracing::info!(%vm, "loading the block maps of the VM's disks");
             }
         };
         let mut client = self.client.clone();
