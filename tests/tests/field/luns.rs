@@ -123,6 +123,36 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_waits_for_a_large_map() -> anyhow::Result<()> {
+    let lun = Lun::new(1024)?;
+    let cluster = hold_map_until(&lun, "loading the block maps").await?;
+    cluster.wait_running("db").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hung_load_does_not_block_the_agent() -> anyhow::Result<()> {
+    let lun = Lun::new(1024)?;
+    hold_map_until(&lun, "an agent action failed").await?;
+    Ok(())
+}
+
+/// Starts a VM with a large disk, whose map does not load until the daemon has logged `message`.
+async fn hold_map_until(lun: &Lun, message: &str) -> anyhow::Result<TestCluster> {
+    let cluster = start(1, lun).await?;
+    cluster
+        .does("vm create db --no-start --disk san:1MiB --disk san:8GiB")
+        .await?;
+    let log = cluster.local.nodes[0].folder.join("clusterd.log");
+    let count = || anyhow::Ok(std::fs::read_to_string(&log)?.matches(message).count());
+    let before = count()?;
+    cluster.arm("n1", "lun.before_measure=hold")?;
+    cluster.does("vm start db --no-wait").await?;
+    wait_until(message, async || Ok((count()? > before).then_some(()))).await?;
+    cluster.arm("n1", "")?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trimming_and_purging_return_space() -> anyhow::Result<()> {
     let lun = Lun::new(1024)?;
     let cluster = start(1, &lun).await?;

@@ -64,6 +64,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::images",
         "!tests/tests/field::imports",
         "!tests/tests/field::lun_maps::the_largest_disk_loads_in_large_concurrent_reads",
+        "!tests/tests/field::luns::a_hung_load_does_not_block_the_agent",
         "!tests/tests/field::mail",
         "!tests/tests/field::members",
         "!tests/tests/field::migrations",

@@ -40,6 +40,7 @@ pub(super) struct BrokeredVolume {
     reference: VolumeRef,
     dialer: Dialer,
     connection: Arc<OnceCell<Connection>>,
+    call_timeout: Duration,
 }
 
 impl BrokeredVolume {
@@ -48,6 +49,7 @@ impl BrokeredVolume {
             reference: reference.clone(),
             dialer: dialer.clone(),
             connection: Arc::default(),
+            call_timeout: CALL_TIMEOUT,
         }
     }
 
@@ -56,7 +58,8 @@ impl BrokeredVolume {
         request: Request,
         data: Bytes,
     ) -> std::result::Result<(Answer, Bytes), Failure> {
-        let dial = || dial_broker(&self.dialer, self.reference.relay.as_ref(), CALL_TIMEOUT);
+        let route = self.reference.relay.as_ref();
+        let dial = || dial_broker(&self.dialer, route, self.call_timeout);
         let connection = self.connection.get_or_try_init(dial).await?;
         Ok(connection.call(request, data).await?)
     }
@@ -307,11 +310,16 @@ impl Files for BrokeredVolume {
 #[async_trait]
 impl Space for BrokeredVolume {
     async fn used_bytes(&self, path: &DiskPath) -> Result<u64> {
-        let Some(found) = self.lookup(path.as_str()).await? else {
+        let mut volume = BrokeredVolume::new(&self.reference, &self.dialer);
+        // A caller waits for a LUN's map without a limit. The server reports its progress, so silence means a hang.
+        if self.reference.url.kind().has_lun_server() {
+            volume.call_timeout = crate::disk::CALL_TIMEOUT;
+        }
+        let Some(found) = volume.lookup(path.as_str()).await? else {
             return Ok(0);
         };
         let request = Request::Measure(found.target.file);
-        match self.ask("measure a file", path.as_str(), request).await {
+        match volume.ask("measure a file", path.as_str(), request).await {
             Ok(Answer::Bytes(bytes)) => Ok(bytes),
             Ok(_) | Err(VolumeError::NotFound { .. }) => Ok(0),
             Err(error) => Err(error),

@@ -41,7 +41,11 @@ impl Session {
             Request::List { prefix } => {
                 return self.list(|it| it.starts_with(&prefix), false).await;
             }
-            Request::Measure(id) => return Ok(Answer::Bytes(self.measure(&slot(id), id).await?)),
+            Request::Measure(id) => {
+                let reached = host_util::failpoint::reach("lun.before_measure").await;
+                reached.map_err(|error| Failure::Unavailable(error.to_string()))?;
+                return Ok(Answer::Bytes(self.measure(&slot(id), id).await?));
+            }
             Request::Create {
                 size_bytes,
                 token,
