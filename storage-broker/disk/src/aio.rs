@@ -14,18 +14,27 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
 use host_util::lock::MutexExt;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 pub use self::context::Direction;
 use self::context::{Context, Request};
 
 /// The limit on one disk's requests in flight: the size of a virtio queue.
 pub(crate) const DISK_DEPTH: usize = 256;
+/// A request counts against the depth once for each of these. Heartbeats wait in the device behind all data in flight.
+const UNIT_BYTES: usize = 64 << 10;
 
 /// The requests for one file, with buffers of type `B`. Its thread ends when it is dropped and all requests have ended.
 pub struct Queue<B> {
     file: Arc<dyn AsFd + Send + Sync>,
     inbox: Arc<Inbox<B>>,
+    depth: usize,
+    room: Arc<Semaphore>,
+}
+
+/// One request's share of a queue's depth.
+pub struct Reservation {
+    _room: OwnedSemaphorePermit,
 }
 
 struct Inbox<B> {
@@ -47,7 +56,13 @@ impl<B: DerefMut<Target = [u8]> + Send + 'static> Queue<B> {
             let served = inbox.clone();
             let thread = std::thread::Builder::new().name("aio".into());
             thread.spawn(move || serve(context, &served))?;
-            Ok(Queue { file, inbox })
+            let room = Arc::new(Semaphore::new(depth));
+            Ok(Queue {
+                file,
+                inbox,
+                depth,
+                room,
+            })
         });
         if let Err(error) = &started {
             tracing::warn!(%error, "cannot use Linux AIO, so disk I/O is slower; compare the sysctls fs.aio-nr and fs.aio-max-nr");
@@ -55,9 +70,33 @@ impl<B: DerefMut<Target = [u8]> + Send + 'static> Queue<B> {
         started.ok()
     }
 
-    /// Reads or writes the whole buffer. The request continues if the caller gives up, and keeps `guard` until it ends.
+    /// Waits for room, and then reads or writes the whole buffer.
     pub async fn transfer<G: Send + 'static>(
         &self,
+        direction: Direction,
+        buffer: B,
+        offset: u64,
+        guard: G,
+    ) -> io::Result<B> {
+        let length = buffer.len();
+        let reservation = self.reserve(length).await;
+        self.submit(reservation, direction, buffer, offset, guard)
+            .await
+    }
+
+    /// Waits for room. A caller that gives up leaves nothing behind, so retries cannot accumulate on a stalled device.
+    pub async fn reserve(&self, length: usize) -> Reservation {
+        let units = length.div_ceil(UNIT_BYTES).clamp(1, self.depth);
+        let room = self.room.clone().acquire_many_owned(units as u32).await;
+        Reservation {
+            _room: room.expect("the semaphore is never closed"),
+        }
+    }
+
+    /// Reads or writes the whole buffer. The request continues if the caller gives up, and keeps `guard` until it ends.
+    pub async fn submit<G: Send + 'static>(
+        &self,
+        reservation: Reservation,
         direction: Direction,
         buffer: B,
         offset: u64,
@@ -71,7 +110,7 @@ impl<B: DerefMut<Target = [u8]> + Send + 'static> Queue<B> {
             offset,
             done_bytes: 0,
             on_end: Box::new(move |ended: io::Result<B>| {
-                drop(guard);
+                drop((guard, reservation));
                 let _ = sender.send(ended);
             }),
         });
@@ -156,6 +195,17 @@ mod tests {
             read(u64::MAX).await.unwrap_err();
         }
         assert_eq!(read(0).await.unwrap(), Vec::from_iter(0..100u8));
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_does_not_keep_an_abandoned_request() {
+        let queue = start(&tempfile::tempfile().unwrap());
+        let large = queue.reserve(5 * UNIT_BYTES).await;
+        let write = queue.transfer(Direction::Write, vec![7], 0, ());
+        assert!(write.now_or_never().is_none());
+        drop(large);
+        let read = queue.transfer(Direction::Read, vec![0], 0, ()).await;
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[tokio::test]

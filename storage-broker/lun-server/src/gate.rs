@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use host_util::lock::MutexExt;
 use lun_layout::{Buffer, Device};
-use storage_disk::aio::{Direction, Queue};
+use storage_disk::aio::{Direction, Queue, Reservation};
 use tokio::sync::Notify;
 
 use crate::array::Array;
@@ -153,13 +153,14 @@ impl Gate {
     pub(crate) async fn write_queued(
         self: Arc<Gate>,
         queue: &Queue<Buffer>,
+        reservation: Reservation,
         data: Buffer,
         offset: u64,
     ) -> io::Result<()> {
         let (settle, began) = (self.admit()?, self.runtime.now());
         // The guard keeps the device locked, even if the runtime shuts down.
         let result = queue
-            .transfer(Direction::Write, data, offset, self.clone())
+            .submit(reservation, Direction::Write, data, offset, self.clone())
             .await;
         let settling = self.begin_settling(began, result.as_ref().err());
         if settling.is_some() {

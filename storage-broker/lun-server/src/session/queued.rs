@@ -53,6 +53,8 @@ impl Session {
         let Some(queue) = self.gate.array.queue().filter(|_| length > 0) else {
             return ControlFlow::Continue((file, data));
         };
+        // This is the last point at which the request can be dropped. The wait must not count as a slow write.
+        let reservation = queue.reserve(length as usize).await;
         let located = match &*file {
             HeldFile::Thin(writer) => writer.begin_overwrite(offset, length),
             HeldFile::Whole(_) => Some(offset),
@@ -64,7 +66,9 @@ impl Session {
         let (sender, result) = oneshot::channel::<io::Result<()>>();
         // The task keeps the file locked until the write has settled, even if the client disconnects.
         self.runtime.spawn(Box::pin(async move {
-            let written = gate.write_queued(&queue, data, device_offset).await;
+            let written = gate
+                .write_queued(&queue, reservation, data, device_offset)
+                .await;
             if let HeldFile::Thin(writer) = &*file {
                 writer.end_overwrite(offset, length);
             }
