@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use host_util::lock::MutexExt;
 use memmap2::MmapRaw;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::wire::{DATA_BYTES_MAX, Frame, Request};
 
@@ -32,6 +33,10 @@ const WINDOW_BYTES_MIN: usize = 16 << 10;
 /// The serial number's bits in a request ID.
 pub(super) const SERIAL_MASK: u64 = 0xffff_ffff;
 
+/// The units that all connections of a client may use: 64 MiB. Their pages stay allocated until the connection ends, and a
+/// monitor has a connection for each disk and snapshot file, but a fixed memory limit.
+static BUDGET: Semaphore = Semaphore::const_new(4 * UNITS);
+
 /// The shared memory of a connection, if it has any.
 #[derive(Clone, Debug, Default)]
 pub struct SharedBuffers(Option<Arc<Memory>>);
@@ -41,6 +46,8 @@ struct Memory {
     map: MmapRaw,
     /// In the client, a bit for each unit that belongs to a window.
     lent: Mutex<u128>,
+    /// In the client, a permit of the budget for each unit that has ever been lent.
+    used: Mutex<Vec<SemaphorePermit<'static>>>,
 }
 
 /// The data of one request. It lies within the memory, and starts at a page boundary.
@@ -67,16 +74,25 @@ impl SharedBuffers {
         if map.len() < MEMORY_BYTES {
             return Err(io::Error::other("the shared memory is too small"));
         }
-        Ok(SharedBuffers(Some(Arc::new(Memory { map, lent }))))
+        let used = Mutex::default();
+        Ok(SharedBuffers(Some(Arc::new(Memory { map, lent, used }))))
     }
 
     /// In the client, reserves a window until it is dropped. Returns `None` if the data must use the socket.
     pub(super) fn lend(&self, length: usize) -> Option<Window> {
+        self.lend_within(&BUDGET, length)
+    }
+
+    fn lend_within(&self, budget: &'static Semaphore, length: usize) -> Option<Window> {
         let fits = (WINDOW_BYTES_MIN..=DATA_BYTES_MAX).contains(&length);
         let memory = self.0.as_ref().filter(|_| fits)?;
         let count = length.div_ceil(UNIT_BYTES);
         let (bits, mut lent) = ((1u128 << count) - 1, memory.lent.locked());
         let unit = (0..=UNITS - count).find(|unit| *lent & (bits << *unit) == 0)?;
+        let mut used = memory.used.locked();
+        while used.len() < unit + count {
+            used.push(budget.try_acquire().ok()?);
+        }
         *lent |= bits << unit;
         Some(Window {
             memory: memory.clone(),
@@ -183,6 +199,19 @@ impl Drop for Window {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connections_share_one_budget() {
+        static SMALL: Semaphore = Semaphore::const_new(2);
+        let create = || SharedBuffers::map(&SharedBuffers::create_file().unwrap()).unwrap();
+        let (first, second) = (create(), create());
+        for _ in 0..2 {
+            assert!(first.lend_within(&SMALL, 2 * UNIT_BYTES).is_some());
+            assert!(second.lend_within(&SMALL, UNIT_BYTES).is_none());
+        }
+        drop(first);
+        assert!(second.lend_within(&SMALL, UNIT_BYTES).is_some());
+    }
 
     #[test]
     fn windows_are_disjoint_and_stay_within_sealed_memory() {
