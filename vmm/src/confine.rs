@@ -20,6 +20,8 @@ mod syscalls;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use cluster_model::replicated::limits::QEMU_DISKS_MAX;
+use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::spec::{Measure, ValidatedSpec};
@@ -32,8 +34,9 @@ pub use syscalls::ThreadKind;
 /// The measure that filters system calls.
 const SECCOMP: &str = "seccomp";
 
-/// The most descriptors that a monitor may have: disks, channels and queues come to some hundred.
-const DESCRIPTORS_MAX: u64 = 4096;
+/// The most descriptors that a monitor may have. Each disk and snapshot file has up to two connections to a broker, with
+/// two descriptors each. Channels and queues come to some hundred.
+const DESCRIPTORS_MAX: u64 = (4 * (QEMU_DISKS_MAX + 1) * (SNAPSHOTS_MAX + 1) + 1024) as u64;
 
 /// The limit for memory that RDMA locks, in bytes: 3 MiB for each of a migration's at most 16 channels, and as much
 /// again while broken ones are closed.
