@@ -358,3 +358,72 @@ fn keep_alive(stream: &TcpStream) -> io::Result<()> {
         .with_interval(KEEPALIVE / 3);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::Token;
+    use storage_disk::disk::{DiskSpec, OpenError, open_disk};
+    use storage_disk::lun::wire::{Failure, Frame, REQUEST_BYTES_MAX, Reply, Request};
+
+    use super::*;
+
+    /// Accepts a client that asks for `protocol`, and sends `answer`.
+    async fn greet(
+        listener: &TcpListener,
+        acceptor: &TlsAcceptor,
+        protocol: u16,
+        answer: &[u8],
+    ) -> Stream {
+        let stream = Stream::from(listener.accept().await.unwrap().0);
+        let mut client = Stream::from(TlsStream::from(acceptor.accept(stream).await.unwrap()));
+        let mut request = [0u8; REQUEST_BYTES];
+        client.read_exact(&mut request).await.unwrap();
+        assert_eq!(request[TICKET_BYTES..], protocol.to_be_bytes());
+        client.write_all(answer).await.unwrap();
+        client.flush().await.unwrap();
+        client
+    }
+
+    #[tokio::test]
+    async fn a_disk_uses_tcp_with_an_old_broker_and_after_a_failed_handover() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (acceptor, certificate) = identity().unwrap();
+        let ticket = "00".repeat(TICKET_BYTES);
+        let relay = storage_disk::relay::Relay::parse(&address, &certificate, &ticket);
+        let (volume, path) = ("lun:/dev/mock/lun", "disk.raw");
+        let spec = DiskSpec {
+            relay: Some(relay.unwrap()),
+            ..DiskSpec::new(volume.parse().unwrap(), path.parse().unwrap(), 1, Token(1))
+        };
+        let dialer = Dialer {
+            connect_timeout: host_util::testing::PATIENCE,
+            ..Dialer::default()
+        };
+        for answer in ["\x10unknown protocol", "\0"] {
+            let broker = async {
+                drop(greet(&listener, &acceptor, wire::UNIX, answer.as_bytes()).await);
+                let client = greet(&listener, &acceptor, wire::LOCAL, &[0]).await;
+                let mut channel = open_channel(client, wire::LOCAL).await.unwrap();
+                let lookup = wire::read_message::<Request>(&mut channel.input, REQUEST_BYTES_MAX);
+                let reply = Frame::<Reply, Vec<u8>> {
+                    id: lookup.await.unwrap().id,
+                    message: Err(Failure::NotFound),
+                    data: Vec::new(),
+                };
+                let (replies, queue) = tokio::sync::mpsc::unbounded_channel();
+                assert!(replies.send(reply).is_ok());
+                drop(replies);
+                wire::send_frames(channel.output, queue).await.unwrap();
+            };
+            let client = async {
+                let error = open_disk(&spec, &dialer).await.err();
+                assert!(
+                    matches!(error, Some(OpenError::NotFound { .. })),
+                    "{error:?}"
+                );
+            };
+            tokio::join!(broker, client);
+        }
+    }
+}

@@ -122,6 +122,13 @@ impl Array {
         self.set_link(host, Link::RefusesWrites, "running");
     }
 
+    /// Fails the host's next `io_setup`, as at `fs.aio-max-nr`. Returns a file that exists until then.
+    pub fn refuse_aio(&self, host: &str) -> PathBuf {
+        let marker = self.file(host).join("refuse-aio");
+        fs::write(&marker, "").expect("the host's directory");
+        marker
+    }
+
     /// Exchanges the contents of the first two LUNs, as when an administrator reuses a LUN number.
     pub fn swap_luns(&self) {
         self.target.with(|state| {

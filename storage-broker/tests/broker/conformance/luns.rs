@@ -360,6 +360,15 @@ async fn lun_mock_array() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disks_writes_reach_the_array_together() {
+    check_concurrent_writes(false, 128).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lun_uses_threads_if_the_kernel_refuses_aio() {
+    check_concurrent_writes(true, 64).await;
+}
+
+async fn check_concurrent_writes(refuses_aio: bool, depth: u64) {
     // More than a session has threads.
     const WRITES: u8 = 128;
     let array = Array::start(&HOSTS, &[("lun", 2 << 30)]);
@@ -373,7 +382,9 @@ async fn a_disks_writes_reach_the_array_together() {
     let url = &place.old_host;
     broker.create(url, place.path, 8 << 20, 1).await.unwrap();
     let disk = cases::open(url, &place, 1, 1).await;
+    let refusal = refuses_aio.then(|| array.refuse_aio("n1"));
     disk.write(0, vec![0xff; 1 << 20].into()).await.unwrap();
+    assert!(refusal.is_none_or(|marker| !marker.exists()));
 
     array.hang_at_write("n1", 0);
     let mut writes = tokio::task::JoinSet::new();
@@ -381,7 +392,7 @@ async fn a_disks_writes_reach_the_array_together() {
         let (disk, offset) = (disk.clone(), u64::from(at) * 4096);
         writes.spawn(async move { disk.write(offset, vec![at; 4096].into()).await.unwrap() });
     }
-    let arrived = || Ok((array.writes("n1").queued >= u64::from(WRITES)).then_some(()));
+    let arrived = || Ok((array.writes("n1").queued >= depth).then_some(()));
     wait_until_blocking("all writes", arrived).unwrap();
     array.release("n1");
     writes.join_all().await;

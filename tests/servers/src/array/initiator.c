@@ -197,7 +197,12 @@ static long submit(int *context, struct iocb **blocks) {
 static long emulate(int call, long first, long second, long third, long fourth) {
     int node = first, *context = (int *)first;
     switch (call) {
-    case SYS_io_setup: return pipe2(*(int **)second = malloc(2 * sizeof(int)), O_CLOEXEC | O_NONBLOCK) ? -errno : 0;
+    case SYS_io_setup: {
+        char marker[PATH_MAX];
+        snprintf(marker, sizeof marker, "%s/refuse-aio", root);
+        if (!unlink(marker)) return -EAGAIN;
+        return pipe2(*(int **)second = malloc(2 * sizeof(int)), O_CLOEXEC | O_NONBLOCK) ? -errno : 0;
+    }
     case SYS_io_submit: return submit(context, (struct iocb **)third);
     case SYS_io_getevents: {
         ssize_t bytes = read(context[0], (void *)fourth, third * sizeof(struct io_event));
