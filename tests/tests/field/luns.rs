@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use cluster_model::replicated::limits::QEMU_DISKS_MAX;
+use cluster_model::storage::snapshots::SNAPSHOTS_MAX;
 use clusterctl::local::{processes_of, program};
 use host_util::testing::wait_until;
 use nbd::NbdDisk;
+use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::admin::VolumeView;
@@ -186,6 +189,23 @@ async fn trimming_and_purging_return_space() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Checks that a monitor's sandbox allows the Unix socket, which arrives with the shared buffers, for all possible files.
+async fn check_confined_connection(monitor: i64) -> anyhow::Result<()> {
+    let read = |name: &str| std::fs::read_to_string(format!("/proc/{monitor}/{name}"));
+    ensure!(read("status")?.contains("Seccomp:\t2"));
+    let is_mapped = async || Ok(read("maps")?.contains("memfd:disk-buffers").then_some(()));
+    wait_until("the monitor's shared buffers", is_mapped).await?;
+
+    let limits = read("limits")?;
+    let line = limits.lines().find(|it| it.starts_with("Max open files"));
+    let limit = line.and_then(|it| it.split_whitespace().nth(3));
+    let needed = (2 * QEMU_DISKS_MAX * (SNAPSHOTS_MAX + 1)) as u64;
+    let (_, available) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let limit: u64 = limit.context("no limit")?.parse()?;
+    ensure!(limit >= needed.min(available), "{limits}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
     let lun = Lun::new(1024)?;
@@ -197,6 +217,7 @@ async fn vm_survives_its_broker_and_then_its_cluster() -> anyhow::Result<()> {
         kill(Pid::from_raw(pid), Signal::SIGKILL)?;
     }
     cluster.wait_progress("db").await?;
+    check_confined_connection(cluster.vm("db").await?.monitor_pid.into()).await?;
     cluster.migrate("db", "n2").await?;
     let guest = cluster.wait_progress("db").await?;
     ensure!(guest.errors == 0 && guest.found_at_boot == 0, "{guest:?}");
