@@ -14,9 +14,9 @@
 //! The times are constants, and a next owner waits whatever its settings are. It may belong to another cluster, or to
 //! one that was restored from a time before storage leases were turned on.
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, Token};
 use crate::replicated::settings::MARGIN_MS_MIN;
-use crate::replicated::state::{ClusterState, Desired, Vm};
+use crate::replicated::state::{ClusterState, Desired, Disk, Vm};
 
 /// How long a guest may run after a probe was sent that all its disks accepted.
 pub const PERIOD_MS: u32 = 1_500;
@@ -46,6 +46,21 @@ pub fn is_turn_to_revoke(state: &ClusterState, vm: &Vm, me: NodeId, waited_ms: u
     let turn = waited_ms.checked_sub(head_start_ms).map(|ms| ms / TURN_MS);
     let place = turn.and_then(|turn| turn.checked_rem(able.len() as u64));
     state.former_owner(vm).is_some() && place.is_some_and(|place| able[place as usize] == me)
+}
+
+/// Whether a revocation of token `former` must claim a disk whose lookup shows token `found`.
+///
+/// A newer token may be another cluster's, and already fails the probes of that disk. It proves nothing about other
+/// files, because a claim can succeed for only some. On a LUN it proves nothing at all: a lookup shows the token in the
+/// log, which a claim raises first, while probes succeed until the claim has reached the LUN.
+pub fn must_claim_to_revoke(
+    state: &ClusterState,
+    disk: &Disk,
+    former: Token,
+    found: Token,
+) -> bool {
+    let volume = state.volumes.get(&disk.volume);
+    found <= former || volume.is_some_and(|volume| volume.kind().has_lun_server())
 }
 
 impl ClusterState {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cluster_model::ownership::storage_lease::is_turn_to_revoke;
+use cluster_model::ownership::storage_lease::{is_turn_to_revoke, must_claim_to_revoke};
 use cluster_model::{Command, NodeId, SchedulingCommand, Token, VmId};
+use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::storage::Calls;
@@ -66,15 +67,19 @@ async fn revoke(me: NodeId, log: &Log, broker: &Broker, id: VmId) -> Result<(), 
     else {
         return Ok(());
     };
-    // A newer token on any file has ended the lease already, and may be another cluster's.
-    let newest = broker.look_at_disks(&state, vm).await?;
-    if newest.is_some_and(|newest| newest <= former.token) {
-        // Nothing runs under the token of a VM without an owner, so this claim may be repeated.
-        let disks = vm.disks.iter().filter(|disk| disk.made).collect();
-        broker
-            .claim_files(&state, id, disks, vm.ownership.token)
-            .await?;
+    let made = Vec::from_iter(vm.disks.iter().filter(|disk| disk.made));
+    let lookups = Vec::from_iter(made.iter().map(|disk| broker.token_of(&state, id, disk)));
+    let tokens = try_join_all(lookups).await?;
+    let mut disks = Vec::new();
+    for (disk, found) in made.iter().copied().zip(tokens) {
+        if found.is_some_and(|found| must_claim_to_revoke(&state, disk, former.token, found)) {
+            disks.push(disk);
+        }
     }
+    // Nothing runs under the token of a VM without an owner, so this claim may be repeated.
+    broker
+        .claim_files(&state, id, disks, vm.ownership.token)
+        .await?;
     sleep(Duration::from_millis(state.settle_to_start(vm, 0).ms)).await;
     let revoked = SchedulingCommand::LeaseRevoked {
         vm: id,

@@ -1,12 +1,14 @@
 //! Nodes claim the disks of VMs that were taken from their owner and are not restarted, which stops the old copy.
 //! `cluster_model::ownership::storage_lease` decides whose turn it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_model::ownership::storage_lease::is_turn_to_revoke;
+use cluster_model::ownership::storage_lease::{is_turn_to_revoke, must_claim_to_revoke};
 use cluster_model::replicated::state::FormerOwner;
-use cluster_model::{Command, Envelope, RequestId, SchedulingCommand, Token, Vm, VmId};
+use cluster_model::{
+    Command, Disk, DiskId, Envelope, RequestId, SchedulingCommand, Token, Vm, VmId,
+};
 
 use crate::mutants::Mutant;
 use crate::storage::{Answer, Call};
@@ -25,16 +27,22 @@ pub struct Revocation {
     /// The end of the stage.
     until: u64,
     /// The calls of this stage that have not succeeded yet.
-    open: BTreeSet<u64>,
+    open: BTreeMap<u64, Disk>,
+    /// The disks that this attempt need not claim.
+    fenced: Vec<DiskId>,
+}
+
+impl Revocation {
+    fn unfenced<'a>(&self, vm: &'a Vm) -> impl Iterator<Item = &'a Disk> {
+        (vm.disks.iter()).filter(move |disk| disk.made && !self.fenced.contains(&disk.id))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Idle,
-    /// Finding the newest token on the files.
-    Looking {
-        newest: Token,
-    },
+    /// Finding the tokens of the disks.
+    Looking,
     Claiming,
     /// Waiting for the storage lease to expire.
     Waiting,
@@ -61,15 +69,17 @@ impl World {
                 seen_at: clock,
                 stage: Stage::Idle,
                 until: 0,
-                open: BTreeSet::new(),
+                open: BTreeMap::new(),
+                fenced: Vec::new(),
             });
             let is_turn = is_turn_to_revoke(&state, vm, node_id(node), (clock - it.seen_at) / MS);
             // The committed state stands in for a linearizable read.
             let is_current =
                 self.has_a_leader(node) && self.truth.state.vms.get(&vm.id) == Some(vm);
             let next = match it.stage {
-                Stage::Looking { newest } if it.open.is_empty() => {
-                    let claims = newest <= token && mutant != Some(Mutant::RevokedWithoutClaim);
+                Stage::Looking if it.open.is_empty() => {
+                    let claims = it.unfenced(vm).next().is_some()
+                        && mutant != Some(Mutant::RevokedWithoutClaim);
                     Some(if claims {
                         Stage::Claiming
                     } else {
@@ -83,7 +93,8 @@ impl World {
                     Some(Stage::Idle)
                 }
                 _ if is_turn && is_current && mutant != Some(Mutant::NoRevocation) => {
-                    Some(Stage::Looking { newest: Token(0) })
+                    it.fenced.clear();
+                    Some(Stage::Looking)
                 }
                 _ => None,
             };
@@ -93,7 +104,7 @@ impl World {
                     _ => RETRY_INTERVAL,
                 };
                 (it.stage, it.until) = (stage, clock + wait);
-                it.open = self.call_for_revocation(node, vm, stage);
+                it.open = self.call_for_revocation(node, vm, &it);
             }
             revocations.insert(vm.id, it);
         }
@@ -103,18 +114,24 @@ impl World {
     }
 
     /// Sends the storage calls of a stage, and returns their RPC numbers.
-    fn call_for_revocation(&mut self, node: usize, vm: &Vm, stage: Stage) -> BTreeSet<u64> {
+    fn call_for_revocation(
+        &mut self,
+        node: usize,
+        vm: &Vm,
+        it: &Revocation,
+    ) -> BTreeMap<u64, Disk> {
+        let stage = it.stage;
         self.trace(|| format!("n{} revokes the lease of {}: {stage:?}", node + 1, vm.id));
-        let mut open = BTreeSet::new();
-        for disk in vm.disks.iter().filter(|disk| disk.made) {
+        let mut open = BTreeMap::new();
+        for disk in it.unfenced(vm) {
             let (file, token) = (self.file(disk), vm.ownership.token);
             let call = match stage {
-                Stage::Looking { .. } => Call::Look { file },
+                Stage::Looking => Call::Look { file },
                 Stage::Claiming => Call::Claim { file, token },
                 Stage::Idle | Stage::Waiting => break,
             };
             let rpc = self.number();
-            open.insert(rpc);
+            open.insert(rpc, disk.clone());
             let (from, to) = (Endpoint::Daemon(node), Endpoint::Server(file.server));
             self.send(from, to, Message::Call { rpc, call });
         }
@@ -126,11 +143,14 @@ impl World {
         let Some(daemon) = self.daemon(node) else {
             return false;
         };
-        let Some(it) = (daemon.revocations.values_mut()).find(|it| it.open.contains(&rpc)) else {
+        let Some(it) = (daemon.revocations.values_mut()).find(|it| it.open.contains_key(&rpc))
+        else {
             return false;
         };
-        if let (Stage::Looking { newest }, Answer::Found { token, .. }) = (&mut it.stage, answer) {
-            *newest = (*newest).max(*token);
+        if let (Stage::Looking, Answer::Found { token, .. }) = (it.stage, answer)
+            && !must_claim_to_revoke(&daemon.state, &it.open[&rpc], it.token, *token)
+        {
+            it.fenced.push(it.open[&rpc].id);
         }
         if matches!(answer, Answer::Done { .. } | Answer::Found { .. }) {
             it.open.remove(&rpc);

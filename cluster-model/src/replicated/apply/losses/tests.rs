@@ -1,5 +1,5 @@
 use super::*;
-use crate::ownership::storage_lease::{WAIT_MS, is_turn_to_revoke};
+use crate::ownership::storage_lease::{WAIT_MS, is_turn_to_revoke, must_claim_to_revoke};
 use crate::replicated::command::{Command, SchedulingCommand};
 use crate::testing::World;
 
@@ -85,6 +85,25 @@ fn disks_are_in_doubt_until_the_lease_is_revoked() {
     }));
     assert_eq!(world.state.disk_doubt(world.vm(vm)), None);
     assert_eq!(revokers(&world, 5_000), []);
+}
+
+#[test]
+fn revocation_repeats_an_interrupted_claim_on_a_lun() {
+    let (mut world, vm) = running();
+    let former = world.token(vm);
+    isolate(&mut world, &[]);
+    let (current, disk) = (world.token(vm), world.vm(vm).disks[0].clone());
+    let tokens = [former, current, current.next().unwrap()];
+    for (url, expected) in [
+        ("lun:/dev/sdb", [true, true, true]),
+        ("nfs://server/vms", [true, false, false]),
+        ("smb://server/vms", [true, false, false]),
+        ("rbd:vms", [true, false, false]),
+    ] {
+        world.state.volumes.get_mut(&disk.volume).unwrap().url = url.into();
+        let claims = tokens.map(|found| must_claim_to_revoke(&world.state, &disk, former, found));
+        assert_eq!(claims, expected, "{url}");
+    }
 }
 
 #[test]
