@@ -117,7 +117,7 @@ messages! {
 
     // rules/address_layout.rs
     AddressesTooNarrow(bits, needed)
-        "its CPU has {bits} physical address bits, and the VM's memory needs {needed}; lower --max-memory or --memory"
+        "its CPU has {bits} physical address bits, and the VM's memory needs {needed}; reduce its memory or maximum memory"
 
     // rules/requirements.rs
     UnfitWitness "it is a witness, which only votes"
