@@ -45,6 +45,14 @@ impl FullLun {
         }
     }
 
+    /// Returns the same LUN with a hook of its own.
+    pub fn for_another_host(&self) -> FullLun {
+        FullLun {
+            hook: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Calls `hook` before each read of records or data, with its offset and length.
     pub fn before_reads(&self, hook: impl Fn(u64, usize) + Send + Sync + 'static) {
         *self.hook.locked() = Some(Arc::new(hook));

@@ -90,7 +90,8 @@ async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
 }
 
 /// The failpoints of resizing, hot-plugging and filling, which their own tests arm.
-const NOT_OF_A_CUTOVER: [&str; 5] = [
+const NOT_OF_A_CUTOVER: [&str; 6] = [
+    "agent.before_spawn",
     "fill.before_step",
     "fill.before_report",
     "agent.before_grow",

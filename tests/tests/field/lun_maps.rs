@@ -179,7 +179,8 @@ async fn each_host_loads_a_map_once_and_not_during_a_cutover() {
 #[tokio::test]
 async fn a_destination_follows_a_release_before_the_cutover() {
     let (lun, log) = (FullLun::new(32 * GIB), watch::Sender::default());
-    let (_first, source) = host(&lun, ledger(1, &log)).await;
+    // The source does not know of the release, and so reloads its own map after its turn.
+    let (_first, source) = host(&lun.for_another_host(), ledger(1, &log)).await;
     let (_second, destination) = host(&lun, ledger(2, &log)).await;
     call(&source, Request::Claim(target(1))).await;
     call(&destination, Request::Measure(FILE)).await;
