@@ -75,6 +75,8 @@ struct Export {
 
 impl Export {
     fn start(folder: &Path) -> anyhow::Result<Export> {
+        // Ganesha cannot parse its own address in a namespace that has no IPv6 address but ::1.
+        run_in(folder, "ip address add fd00::1/128 dev lo")?;
         let (mut server, root) = crate::setup::ganesha(folder)?;
         server.start()?;
         Ok(Export { server, root })
