@@ -70,8 +70,7 @@ impl Executor {
         let taken: Vec<u16> = table
             .borrow()
             .values()
-            .flat_map(|monitor| monitor.status.incoming_addresses.clone())
-            .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())
+            .flat_map(|monitor| awaited_ports(&monitor.status))
             .collect();
         // Start at a random port, because other processes use the range too.
         let ports = config.migration_ports;
@@ -301,5 +300,29 @@ impl Executor {
             .await;
         self.context.host.monitors.refresh(nonce).await;
         Ok(sent?)
+    }
+}
+
+/// Lists the ports on which a monitor awaits its VM. Its status keeps the addresses after it has closed them.
+fn awaited_ports(status: &proto::monitor::MonitorStatus) -> Vec<u16> {
+    (status.incoming_addresses.iter())
+        .filter(|_| status.phase() == proto::monitor::Phase::Incoming)
+        .filter_map(|address| address.rsplit_once(':')?.1.parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_vm_that_has_arrived_frees_its_port() {
+        use proto::monitor::{MonitorStatus, Phase};
+        let mut status = MonitorStatus {
+            incoming_addresses: vec!["[::1]:7450".into()],
+            ..Default::default()
+        };
+        status.set_phase(Phase::Incoming);
+        assert_eq!(super::awaited_ports(&status), [7450]);
+        status.set_phase(Phase::Running);
+        assert!(super::awaited_ports(&status).is_empty());
     }
 }
