@@ -2992,7 +2992,7 @@ export interface components {
             cpu_weight: number | null;
             /** @description Puts the memory in the host's static huge pages of this size: 2 or 1024. Default: ordinary pages. */
             huge_page_mib: number | null;
-            /** @description The limit up to which raising `memory_mib`, by multiples of 128 MiB, applies while the VM runs. Default: no hot-adding. */
+            /** @description The limit up to which raising `memory_mib`, by whole memory blocks, applies while the VM runs. Default: no hot-adding. */
             max_memory_mib: number | null;
             /** @description The limit up to which raising `vcpus` applies while the VM runs. Default: no hot-adding. */
             max_vcpus: number | null;
@@ -3011,7 +3011,7 @@ export interface components {
             cpu_weight?: number | null;
             /** @description Puts the memory in the host's static huge pages of this size: 2 or 1024. Default: ordinary pages. */
             huge_page_mib?: number | null;
-            /** @description The limit up to which raising `memory_mib`, by multiples of 128 MiB, applies while the VM runs. Default: no hot-adding. */
+            /** @description The limit up to which raising `memory_mib`, by whole memory blocks, applies while the VM runs. Default: no hot-adding. */
             max_memory_mib?: number | null;
             /** @description The limit up to which raising `vcpus` applies while the VM runs. Default: no hot-adding. */
             max_vcpus?: number | null;

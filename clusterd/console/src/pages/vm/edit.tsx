@@ -161,7 +161,7 @@ export function EditDialog({ vm }: { vm: Vm }) {
           hint={
             vm.node &&
             (maxMemory
-              ? `An increase up to ${mebibytes(maxMemory)} applies immediately, in steps of 128 MiB.`
+              ? `An increase up to ${mebibytes(maxMemory)} applies immediately, in steps of at least 128 MiB.`
               : "An increase applies at the next start.")
           }
           {...field("memory")}
