@@ -9,6 +9,7 @@
 //! still be copied for the replay log. QEMU's libblkio driver would keep the block layer, but Debian 12's QEMU 10
 //! lacks it.
 
+mod flushes;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -32,6 +33,7 @@ pub use storage_disk::socket::socket_pair;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::flushes::Flushes;
 pub use self::thread::DiskThread;
 use self::write_queue::WriteQueue;
 use crate::nvram::Nvram;
@@ -173,6 +175,7 @@ pub fn for_qemu(
         gate: gate.clone(),
         nvram: nvram.cloned(),
         queue: Arc::default(),
+        flushes: Arc::default(),
     })
 }
 
@@ -183,6 +186,7 @@ struct ServedDisk {
     gate: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
     queue: Arc<WriteQueue>,
+    flushes: Arc<Mutex<Flushes>>,
 }
 
 fn bytes(offset: u64, length: u64) -> Range<u64> {
@@ -197,6 +201,16 @@ impl ServedDisk {
     {
         self.queue.settled(range).await?;
         self.complete(self.gate.admitted_owned().await, run).await
+    }
+
+    /// Runs a request that the next flush must cover.
+    async fn change<F>(&self, range: Range<u64>, run: impl Fn() -> F) -> Result<(), DiskError>
+    where
+        F: Future<Output = Result<(), DiskError>>,
+    {
+        let result = self.request(range, run).await;
+        self.flushes.locked().changed();
+        result
     }
 
     /// A write to a full volume is given back so that the disks can drain. It is repeated when the guest resumes, possibly on
@@ -241,9 +255,13 @@ impl Disk for ServedDisk {
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let range = bytes(offset, data.len() as u64);
+        if self.flushes.locked().begin_write() {
+            let write = || self.disk.write_through(offset, data.clone());
+            return self.request(range, write).await;
+        }
         let Some(room) = self.queue.reserve(&range, self.size_bytes()).await else {
             let write = || self.disk.write(offset, data.clone());
-            return self.request(range, write).await;
+            return self.change(range, write).await;
         };
         self.queue.settled(range.clone()).await?;
         // The admission lasts until the write has completed, so a drain waits for it.
@@ -252,6 +270,7 @@ impl Disk for ServedDisk {
             let write = || served.disk.write(offset, data.clone());
             served.complete(admitted, write).await
         });
+        self.flushes.locked().changed();
         Ok(())
     }
 
@@ -271,12 +290,12 @@ impl Disk for ServedDisk {
         may_free: bool,
     ) -> Result<(), DiskError> {
         let write = || self.disk.write_zeroes(offset, length, may_free);
-        self.request(bytes(offset, length), write).await
+        self.change(bytes(offset, length), write).await
     }
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let discard = || self.disk.discard(offset, length);
-        self.request(bytes(offset, length), discard).await
+        self.change(bytes(offset, length), discard).await
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
@@ -285,11 +304,16 @@ impl Disk for ServedDisk {
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
+        let Some(mark) = self.flushes.locked().begin_flush() else {
+            return self.request(0..0, || self.save_nvram()).await;
+        };
         let flush = || async {
             self.save_nvram().await?;
             self.disk.flush().await
         };
-        self.request(0..u64::MAX, flush).await
+        self.request(0..u64::MAX, flush).await?;
+        self.flushes.locked().end_flush(mark);
+        Ok(())
     }
 
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {

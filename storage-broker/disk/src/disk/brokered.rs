@@ -7,6 +7,7 @@ mod journal;
 mod link;
 mod ownership;
 mod requests;
+mod shared_flush;
 
 use std::io;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use self::journal::Change;
 pub(crate) use self::link::dial;
 use self::link::{Link, Priority};
 use self::ownership::Prober;
+use self::shared_flush::SharedFlush;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
@@ -41,6 +43,7 @@ pub(super) struct BrokeredDisk {
     is_whole_device: bool,
     link: Arc<Link>,
     prober: Prober,
+    flush: SharedFlush,
     _tasks: JoinSet<()>,
     /// Counts unfinished requests.
     open: watch::Sender<usize>,
@@ -96,6 +99,7 @@ impl BrokeredDisk {
             is_whole_device: lun.is_some_and(|lun| lun.is_whole),
             link,
             prober: Prober::new(spec, dialer),
+            flush: SharedFlush::default(),
             _tasks: tasks,
             open: watch::Sender::new(0),
             read_bytes: AtomicU64::new(0),
@@ -208,7 +212,8 @@ impl Disk for BrokeredDisk {
 
     async fn flush(&self) -> Result<(), DiskError> {
         let _open = self.begin(0, 0)?;
-        self.link.flush_with(Request::Flush, Priority::Guest).await
+        let flush = self.link.flush_with(Request::Flush, Priority::Guest);
+        self.flush.run(flush).await
     }
 
     fn hold(&self) {
