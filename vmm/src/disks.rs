@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use cluster_model::ids::Token;
+use cluster_model::replicated::state::Bus;
 use host_util::lock::MutexExt;
 use migration_core::HostError;
 use monitor_core::hypervisor::DiskFiles;
@@ -112,18 +113,21 @@ impl VolumeFiles {
         let mut open = known.spec.snapshot(path.parse()?, token);
         open.arrives = false;
         follow_routes(&mut open, routes);
-        self.open_as(known.thread.as_ref(), &open).await
+        self.open_as(known.thread.as_ref(), &open, Role::Auxiliary)
+            .await
     }
 
     /// Opens an image for reading.
     pub async fn open_image(&self, image: &MachineImage) -> Result<Arc<dyn Disk>, HostError> {
-        self.open_as(None, &self.spec.image(image)?).await
+        self.open_as(None, &self.spec.image(image)?, Role::Auxiliary)
+            .await
     }
 
     async fn open_as(
         &self,
         thread: Option<&DiskThread>,
         open: &DiskSpec,
+        role: Role,
     ) -> Result<Arc<dyn Disk>, HostError> {
         let file = if open.volume.kind().is_served() {
             None
@@ -131,7 +135,7 @@ impl VolumeFiles {
             let file = self.handed.take(open.path.as_str());
             Some(file.ok_or("clusterd has not passed the file to the monitor")?)
         };
-        Ok(open_file(thread, open, file, &dialer(&self.spec)).await?)
+        Ok(open_file(thread, open, file, role, &dialer(&self.spec)).await?)
     }
 
     async fn open_sized(
@@ -141,7 +145,7 @@ impl VolumeFiles {
         token: Token,
     ) -> Result<Arc<dyn Disk>, HostError> {
         let open = self.spec.later_disk(file, token)?;
-        let opened = self.open_as(thread, &open).await?;
+        let opened = self.open_as(thread, &open, Role::of(file)).await?;
         let (found, expected) = (opened.size_bytes(), file.size_bytes);
         if found != expected {
             return Err(format!("{} has {found} bytes, expected {expected}", file.path).into());
@@ -179,18 +183,43 @@ impl DiskFiles for VolumeFiles {
     }
 }
 
+/// The purpose of a file, which decides whether it uses the page cache on a local volume.
+#[derive(Clone, Copy)]
+enum Role {
+    /// A guest's disk, which uses direct I/O.
+    Disk,
+    /// An image, whose cached pages VMs share, or a file that is not worth an AIO queue: a snapshot, block map or NVRAM.
+    Auxiliary,
+}
+
+impl Role {
+    fn of(file: &MachineDisk) -> Role {
+        // A storage migration describes a snapshot file as its disk with another path.
+        let is_snapshot = file.snapshots.iter().any(|it| it.path == file.path);
+        if is_snapshot || file.bus == Bus::Nvram {
+            Role::Auxiliary
+        } else {
+            Role::Disk
+        }
+    }
+}
+
 /// Opens a served file on `thread`, or else on the current runtime. A `local` file has no tasks of its own.
 async fn open_file(
     thread: Option<&DiskThread>,
     spec: &DiskSpec,
     local: Option<LocalFile>,
+    role: Role,
     dialer: &Dialer,
 ) -> Result<Arc<dyn Disk>, OpenError> {
     match (local, thread) {
         (Some(file), _) => {
             // With blocking threads for each disk, a VM with many disks could exceed its cgroup's limit on tasks.
             let disk = LocalDisk::from_file(file, spec).blocking_on(Handle::current());
-            Ok(Arc::new(disk))
+            Ok(Arc::new(match role {
+                Role::Disk => disk.with_direct_io(),
+                Role::Auxiliary => disk,
+            }))
         }
         (None, Some(thread)) => thread.open(spec, dialer).await,
         (None, None) => open_disk(spec, dialer).await,
@@ -289,7 +318,7 @@ pub(crate) async fn open_disks_on(
         .enumerate()
     {
         let thread = threads.get(index);
-        let disk = open_file(thread, open, file, &dialer).await?;
+        let disk = open_file(thread, open, file, Role::of(recorded), &dialer).await?;
         let (found, expected) = (disk.size_bytes(), recorded.size_bytes);
         if found != expected {
             return Err(BuildError::DiskSize {
@@ -302,7 +331,7 @@ pub(crate) async fn open_disks_on(
         let files = local_snapshots.next().unwrap_or_default();
         let mut kept = Vec::new();
         for ((snapshot, file), listed) in snapshots.zip(files).zip(&recorded.snapshots) {
-            let file = open_file(thread, &snapshot.disk, file, &dialer).await?;
+            let file = open_file(thread, &snapshot.disk, file, Role::Auxiliary, &dialer).await?;
             kept.push(SnapshotWriter::new(
                 snapshot.id,
                 snapshot.keeps,
@@ -316,8 +345,8 @@ pub(crate) async fn open_disks_on(
             Some([image, map]) => {
                 let [local_image, local_map] = backing_names(index).map(|name| handed.take(&name));
                 let backing = BackingFiles {
-                    image: open_file(thread, &image, local_image, &dialer).await?,
-                    map: open_file(thread, &map, local_map, &dialer).await?,
+                    image: open_file(thread, &image, local_image, Role::Auxiliary, &dialer).await?,
+                    map: open_file(thread, &map, local_map, Role::Auxiliary, &dialer).await?,
                 };
                 let expected = (recorded.backing.as_ref()).map_or(0, |it| it.image.file.size_bytes);
                 if backing.image.size_bytes() < expected {

@@ -26,9 +26,9 @@ use nix::sys::stat::{major, minor};
 use crate::volume::{DeviceUrl, device_id};
 
 /// The sector size that guests see. Their requests are multiples of it.
-const BLOCK_BYTES: u64 = 512;
+pub(crate) const BLOCK_BYTES: u64 = 512;
 /// The buffer alignment for direct I/O. A page suits every device.
-const ALIGNMENT: usize = 4096;
+pub(crate) const ALIGNMENT: usize = 4096;
 /// The longest wait for a VM that has just stopped to close the device.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(3);
 /// The interval between attempts during that wait.

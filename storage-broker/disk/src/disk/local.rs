@@ -1,11 +1,12 @@
 //! A disk in a local directory or on a block device.
 //!
-//! A file uses the page cache, and a device bypasses it: see [`crate::device`]. Linux AIO is synchronous through the page
-//! cache, so only the reads and writes of a device use it. All other calls run on blocking threads.
+//! A device bypasses the page cache (see [`crate::device`]), and so does a file after [`LocalDisk::with_direct_io`]. Linux AIO
+//! is synchronous through the page cache, so only direct reads and writes use it. All other calls run on blocking threads.
 //!
 //! No server enforces fencing here. Only the Raft log, the lease deadline and, for class `time`, the watchdog keep two nodes from
 //! writing to one disk.
 
+mod caching;
 mod space;
 
 use std::fs::File;
@@ -24,6 +25,7 @@ use nix::sys::stat::Mode;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
+use self::caching::Caching;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, RekeyError, check_range, open_beneath,
@@ -43,6 +45,7 @@ pub struct LocalFile {
     file: File,
     size_bytes: u64,
     is_device: bool,
+    caching: Arc<Caching>,
 }
 
 impl LocalFile {
@@ -59,6 +62,7 @@ impl LocalFile {
             file,
             size_bytes: metadata.len(),
             is_device: false,
+            caching: Caching::new(false),
         })
     }
 
@@ -70,6 +74,7 @@ impl LocalFile {
     pub fn try_clone(&self) -> io::Result<LocalFile> {
         Ok(LocalFile {
             file: self.file.try_clone()?,
+            caching: self.caching.clone(),
             ..*self
         })
     }
@@ -87,6 +92,9 @@ pub struct LocalDisk {
     file: Arc<File>,
     size_bytes: AtomicU64,
     is_device: bool,
+    caching: Arc<Caching>,
+    /// Requests that consist of whole units use direct I/O.
+    direct_unit_bytes: Option<u64>,
     held: watch::Sender<bool>,
     status: watch::Sender<DiskStatus>,
     /// Started at the first request, so that its thread inherits the sandbox.
@@ -180,6 +188,7 @@ impl LocalDisk {
                     file,
                     size_bytes,
                     is_device: true,
+                    caching: Caching::new(true),
                 }))
             }
         }
@@ -192,6 +201,8 @@ impl LocalDisk {
             // During a resize, the file is larger than the size that the VM knows.
             size_bytes: AtomicU64::new(opened.size_bytes.min(spec.size_bytes_max)),
             is_device: opened.is_device,
+            caching: opened.caching,
+            direct_unit_bytes: opened.is_device.then_some(device::BLOCK_BYTES),
             held: watch::Sender::new(false),
             status: watch::Sender::new(DiskStatus {
                 state: DiskState::Ready,
@@ -206,6 +217,16 @@ impl LocalDisk {
             latency: LatencyHistogram::new(Instant::now()),
             guard: None,
         }
+    }
+
+    /// Bypasses the page cache for aligned requests, if the file system supports that. This takes a thread and a share of
+    /// `fs.aio-max-nr`. Other processes may read the file meanwhile, but must not write it.
+    #[must_use]
+    pub fn with_direct_io(mut self) -> LocalDisk {
+        if !self.is_device {
+            self.direct_unit_bytes = caching::direct_unit_bytes(&self.file);
+        }
+        self
     }
 
     /// Makes every write depend on `guard`. A write that is under way keeps the guard alive.
@@ -234,6 +255,11 @@ impl LocalDisk {
         Ok(())
     }
 
+    fn is_direct(&self, offset: u64, length: u64) -> bool {
+        self.direct_unit_bytes
+            .is_some_and(|unit| offset.is_multiple_of(unit) && length.is_multiple_of(unit))
+    }
+
     fn set_state(&self, state: DiskState) {
         self.status.send_if_modified(|status| {
             // `Failed` is permanent.
@@ -257,34 +283,40 @@ impl LocalDisk {
         }
     }
 
-    /// Returns a device's queue. A guarded disk has none, because a write could wait in it after the guard's consent.
+    /// Returns the queue for direct I/O. A guarded disk has none, because a write could wait in it after the guard's consent.
     fn queue(&self) -> Option<&Queue<BytesMut>> {
-        if !self.is_device || self.guard.is_some() {
+        if self.guard.is_some() {
             return None;
         }
         let start = || Queue::start(self.file.clone(), DISK_DEPTH);
         self.queue.get_or_init(start).as_ref()
     }
 
-    /// Like [`LocalDisk::run`], for a read or write without a thread.
+    /// Like [`LocalDisk::run`], for a read or write without a thread. Returns `None` if the request needs one.
     async fn transfer(
         &self,
-        queue: &Queue<BytesMut>,
-        counted: Arc<PendingRequest>,
+        counted: &Arc<PendingRequest>,
         offset: u64,
+        length: usize,
         buffer: impl Fn() -> BytesMut + Send + Sync,
-    ) -> BytesMut {
+    ) -> Option<BytesMut> {
+        if !self.is_direct(offset, length as u64) {
+            return None;
+        }
+        let queue = self.queue()?;
         let direction = if counted.is_write {
             Direction::Write
         } else {
             Direction::Read
         };
         loop {
-            let in_flight = self.begin(&counted).await;
-            match queue.transfer(direction, buffer(), offset, in_flight).await {
+            let in_flight = self.begin(counted).await;
+            let room = queue.reserve(length).await;
+            let guard = (in_flight, self.caching.try_direct()?);
+            match queue.submit(room, direction, buffer(), offset, guard).await {
                 Ok(buffer) => {
                     self.set_state(DiskState::Ready);
-                    return buffer;
+                    return Some(buffer);
                 }
                 Err(error) => self.stall(error).await,
             }
@@ -381,6 +413,7 @@ fn open_in(directory: &Path, spec: &DiskSpec) -> Result<LocalFile, OpenError> {
             file,
             size_bytes: metadata.len(),
             is_device: false,
+            caching: Caching::new(false),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(OpenError::NotFound { volume, path })
@@ -406,20 +439,22 @@ impl Disk for LocalDisk {
     async fn read(&self, offset: u64, length: u32) -> Result<Bytes, DiskError> {
         self.check(offset, length.into())?;
         let counted = PendingRequest::new(&self.counters, false);
-        let is_device = self.is_device;
+        let (caching, is_direct) = (self.caching.clone(), self.is_direct(offset, length.into()));
         let read = move |file: &File| {
-            if is_device {
+            let _mode = caching.enter(file, is_direct)?;
+            if is_direct {
                 return device::read_exact_at(file, length as usize, offset);
             }
             let mut data = vec![0; length as usize];
             file.read_exact_at(&mut data, offset)?;
             Ok(Bytes::from(data))
         };
-        let data = match self.queue() {
-            Some(queue) => {
-                let buffer = || device::aligned(length as usize);
-                self.transfer(queue, counted, offset, buffer).await.freeze()
-            }
+        let buffer = || device::aligned(length as usize);
+        let queued = self
+            .transfer(&counted, offset, length as usize, buffer)
+            .await;
+        let data = match queued {
+            Some(buffer) => buffer.freeze(),
             None => self.run(counted, read).await?,
         };
         self.read_bytes.fetch_add(length.into(), Ordering::Relaxed);
@@ -431,13 +466,13 @@ impl Disk for LocalDisk {
         self.check(offset, length)?;
         let counted = PendingRequest::new(&self.counters, true);
         let began = Instant::now();
-        let is_device = self.is_device;
-        if let Some(queue) = self.queue() {
-            let buffer = || device::aligned_copy(&data);
-            self.transfer(queue, counted, offset, buffer).await;
-        } else {
+        let buffer = || device::aligned_copy(&data);
+        let queued = self.transfer(&counted, offset, data.len(), buffer).await;
+        if queued.is_none() {
+            let (caching, is_direct) = (self.caching.clone(), self.is_direct(offset, length));
             let write = move |file: &File| {
-                if is_device {
+                let _mode = caching.enter(file, is_direct)?;
+                if is_direct {
                     device::write_all_at(file, &data, offset)
                 } else {
                     file.write_all_at(&data, offset)
@@ -458,7 +493,10 @@ impl Disk for LocalDisk {
     ) -> Result<(), DiskError> {
         check_range(offset, length, self.size_bytes())?;
         let counted = PendingRequest::new(&self.counters, true);
+        let (caching, is_device) = (self.caching.clone(), self.is_device);
         self.run(counted, move |file: &File| {
+            // Without `fallocate`, this writes from unaligned memory.
+            let _mode = caching.enter(file, is_device)?;
             space::write_zeroes(file, offset, length, may_free)
         })
         .await
@@ -555,3 +593,6 @@ impl Disk for LocalDisk {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
