@@ -13,6 +13,7 @@ use proto::broker as wire;
 use storage_disk::backed::{BackedDisk, BackingFiles, FillProgress};
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::Disk;
+use storage_disk::lun::progress;
 use storage_disk::snapshot::{
     BLOCK_BYTES, CowDisk, Merge, SnapshotLayer, SnapshotView, SnapshotWriter,
 };
@@ -30,7 +31,7 @@ const WORK_BUDGET: Duration = Duration::from_secs(2);
 /// The same for a fill. A start of the VM waits for one such call.
 const FILL_BUDGET: Duration = Duration::from_millis(500);
 
-/// The additional time that a call waits for unresponsive storage.
+/// The additional time that a call waits for unresponsive storage. The load of a LUN file's map does not count.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The size of one read.
@@ -132,10 +133,10 @@ async fn fill(
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::unavailable("the storage is not responding");
-    tokio::time::timeout(WORK_BUDGET + STORAGE_TIMEOUT, work)
+    let late = || Status::unavailable("the storage is not responding");
+    progress::timeout(WORK_BUDGET + STORAGE_TIMEOUT, work)
         .await
-        .map_err(late)?
+        .ok_or_else(late)?
 }
 
 /// Reads the next ranges of a snapshot that may hold data, or that a tracker marks as changed.

@@ -35,8 +35,10 @@ pub use snapshots::{DiskPart, Writer};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for creating a disk, excluding the time to copy an image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout for reading, reverting or merging one part of a snapshot, which takes seconds on healthy storage.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which a long call needs a sign that its storage responds.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Ends a long call that hangs on one file of a volume that otherwise responds.
+const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The timeout of all other calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Enough for the names of 100,000 files.
@@ -97,6 +99,37 @@ impl Broker {
     /// Returns the relays for redirected storage I/O.
     pub fn relays(&self) -> &Relays {
         &self.relays
+    }
+
+    /// Makes a call whose duration grows with the number or size of files, and waits while `volume` responds. The
+    /// broker sees the progress, and ends a call that stalls.
+    pub(super) async fn long_call<T, F>(
+        &self,
+        what: &'static str,
+        volume: Option<proto::broker::Volume>,
+        call: impl FnOnce(BrokerClient<Channel>) -> F,
+    ) -> Result<T, BrokerError>
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let outage = Box::pin(async move {
+            loop {
+                tokio::time::sleep(SILENCE_MAX).await;
+                // No cache can answer for a new name.
+                let path = format!("probe-{}", rand::random::<u64>());
+                let volume = volume.clone();
+                let file = proto::broker::File { volume, path };
+                if self.stat(vec![file]).await.is_err() {
+                    break;
+                }
+                tracing::info!("still waiting for the storage broker to {what}");
+            }
+        });
+        tokio::select! {
+            biased;
+            reply = Box::pin(self.call(what, LONG_CALL_TIMEOUT, call)) => reply,
+            () = outage => Err(BrokerError::TimedOut { what, within: SILENCE_MAX }),
+        }
     }
 
     async fn call<T, F>(

@@ -18,9 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::host::broker::{self, Broker};
+use crate::host::broker::{self, Broker, BrokerError};
 
-/// The timeout of all calls except write streams.
+/// The timeout of all calls except listings, disk reads and write streams.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest reply: a read of 8 MiB, or the names of 100,000 files.
 const REPLY_BYTES_MAX: usize = 32 << 20;
@@ -166,14 +166,18 @@ impl VolumeFiles {
     /// # Errors
     /// If the storage fails, as for all of these. See [`is_transient`].
     pub async fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
-        let reply = in_time(self.client().await?.list(self.file(directory))).await?;
+        let mut client = self.client().await?;
+        let listed = client.list(self.file(directory));
+        let reply = self.long_call("list a directory", listed).await?;
         let entries = reply.entries.into_iter();
         Ok(entries.map(|it| (it.name, it.size_bytes)).collect())
     }
 
     /// Lists the names and versions in a private directory. An empty version is unknown.
     pub(crate) async fn versions(&self, directory: &str) -> io::Result<Vec<(String, String)>> {
-        let reply = in_time(self.client().await?.list(self.file(directory))).await?;
+        let mut client = self.client().await?;
+        let listed = client.list(self.file(directory));
+        let reply = self.long_call("list a directory", listed).await?;
         let entries = reply.entries.into_iter();
         Ok(entries.map(|it| (it.name, it.version)).collect())
     }
@@ -314,7 +318,22 @@ impl VolumeFiles {
             bytes_max: 8 << 20,
             ..Default::default()
         };
-        in_time(self.disk_client().await?.read_disk(request)).await
+        let mut client = self.disk_client().await?;
+        self.long_call("read a disk", client.read_disk(request))
+            .await
+    }
+
+    async fn long_call<T>(
+        &self,
+        what: &'static str,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> io::Result<T> {
+        let volume = Some(self.volume.clone());
+        match self.broker.long_call(what, volume, |_| call).await {
+            Ok(reply) => Ok(reply),
+            Err(BrokerError::Refused { status, .. }) => Err(to_error(*status)),
+            Err(_) => Err(timed_out()),
+        }
     }
 
     /// Writes the chunks into a disk that no VM has, as the node with that uid, and flushes it.

@@ -4,4 +4,5 @@ pub mod buffers;
 pub mod channel;
 pub(crate) mod connection;
 mod handover;
+pub mod progress;
 pub mod wire;

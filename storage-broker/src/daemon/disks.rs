@@ -1,15 +1,21 @@
 //! Answers the requests that create, grow, delete and inspect disks.
 
+use std::time::Duration;
+
 use cluster_model::ids::Token;
 use cluster_model::replicated::state::VolumeKind;
 use proto::broker as wire;
 use storage_disk::dialer::Dialer;
+use storage_disk::lun::progress;
 use storage_disk::nfs::FileHandle;
 use storage_disk::store::{DiskToDelete, NewDisk, Source, Store};
 use tonic::Status;
 
 use crate::images;
 use crate::parse::{files, path, to_status, token, volume};
+
+/// The time that growing a disk may take without progress.
+const GROW_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn create(
     store: &Store,
@@ -70,14 +76,17 @@ pub(super) async fn grow(
 ) -> Result<wire::GrowDiskReply, Status> {
     let (volume, path) = (volume(request.volume)?, path(&request.path)?);
     let (size_bytes, token) = (request.size_bytes, token(request.token)?);
-    let grown = if request.idle_until_ns > 0 {
-        store
-            .grow_idle_disk(&volume, &path, size_bytes, token, request.idle_until_ns)
-            .await
-    } else {
-        store.grow_disk(&volume, &path, size_bytes, token).await
-    };
-    grown.map_err(to_status)?;
+    let grown = progress::timeout(GROW_TIMEOUT, async {
+        if request.idle_until_ns > 0 {
+            store
+                .grow_idle_disk(&volume, &path, size_bytes, token, request.idle_until_ns)
+                .await
+        } else {
+            store.grow_disk(&volume, &path, size_bytes, token).await
+        }
+    });
+    let late = || Status::unavailable("the storage is not responding");
+    grown.await.ok_or_else(late)?.map_err(to_status)?;
     tracing::info!(volume = %volume.url, %path, size_bytes, "grown");
     Ok(wire::GrowDiskReply {})
 }
@@ -127,6 +136,8 @@ pub(super) async fn list(
     request: wire::ListDisksRequest,
 ) -> Result<wire::ListDisksReply, Status> {
     let volume = volume(request.volume)?;
+    let reached = host_util::failpoint::reach("broker.before_list").await;
+    reached.map_err(|error| Status::unavailable(error.to_string()))?;
     let files = store.list(&volume).await.map_err(to_status)?;
     let disks = files.into_iter().map(|(path, stat)| wire::ListedDisk {
         path,

@@ -139,6 +139,21 @@ async fn a_hung_load_does_not_block_the_agent() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_listing_continues_while_its_volume_responds() -> anyhow::Result<()> {
+    let lun = Lun::new(1024)?;
+    let cluster = start(1, &lun).await?;
+    let log = cluster.local.nodes[0].folder.join("clusterd.log");
+    cluster.arm("n1", "broker.before_list=hold")?;
+    let release = async {
+        let message = "still waiting for the storage broker to list the files";
+        let is_logged = async || Ok(std::fs::read_to_string(&log)?.find(message));
+        wait_until(message, is_logged).await?;
+        cluster.arm("n1", "")
+    };
+    tokio::try_join!(cluster.does("volume files san"), release).map(drop)
+}
+
 /// Starts a VM with a large disk, whose map does not load until the daemon has logged `message`.
 async fn hold_map_until(lun: &Lun, message: &str) -> anyhow::Result<TestCluster> {
     let cluster = start(1, lun).await?;

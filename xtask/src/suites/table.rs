@@ -65,6 +65,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::imports",
         "!tests/tests/field::lun_maps::the_largest_disk_loads_in_large_concurrent_reads",
         "!tests/tests/field::luns::a_hung_load_does_not_block_the_agent",
+        "!tests/tests/field::luns::a_slow_listing_continues_while_its_volume_responds",
         "!tests/tests/field::mail",
         "!tests/tests/field::members",
         "!tests/tests/field::migrations",

@@ -5,7 +5,7 @@ use proto::broker as wire;
 
 use super::error::{BrokerError, refused};
 use super::requests::file;
-use super::{Broker, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT, Writer};
+use super::{Broker, CREATE_TIMEOUT, Writer};
 
 /// The size of one read of a whole disk.
 const READ_BYTES: u32 = 8 << 20;
@@ -101,7 +101,8 @@ impl Broker {
             lease_id: writer.lease_id,
             ..Default::default()
         };
-        let filled = self.call("fill a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+        let volume = request.volume.clone();
+        let filled = self.long_call("fill a disk", volume, |mut client| async move {
             client.revert_disk(request).await
         });
         Ok(filled.await?.next)
@@ -130,7 +131,8 @@ impl Broker {
             ..Default::default()
         };
         self.ensure().await?;
-        self.call("read a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+        let volume = request.volume.clone();
+        self.long_call("read a disk", volume, |mut client| async move {
             client.read_disk(request).await
         })
         .await

@@ -7,7 +7,7 @@ use proto::broker as wire;
 
 use super::error::BrokerError;
 use super::requests::{file, volume};
-use super::{Broker, CALL_TIMEOUT, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
+use super::{Broker, CALL_TIMEOUT, CREATE_TIMEOUT};
 
 /// The slowest acceptable rate for copying an image into a new disk, in bytes per second.
 const COPY_BYTES_S: u64 = 1 << 20;
@@ -80,7 +80,8 @@ impl Broker {
                 idle_until_ns,
             };
             let what = "grow a disk";
-            let grown = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+            let volume = request.volume.clone();
+            let grown = self.long_call(what, volume, |mut client| async move {
                 client.grow_disk(request).await
             });
             grown.await?;

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::error::{BrokerError, refused};
 use super::requests::volume;
-use super::{Broker, CREATE_TIMEOUT, SNAPSHOT_TIMEOUT};
+use super::{Broker, CREATE_TIMEOUT, SILENCE_MAX};
 
 impl Broker {
     /// Describes an image's file for access by the node `by`.
@@ -81,9 +81,9 @@ impl Broker {
         loop {
             let silent = |_| BrokerError::TimedOut {
                 what,
-                within: SNAPSHOT_TIMEOUT,
+                within: SILENCE_MAX,
             };
-            let content = tokio::time::timeout(SNAPSHOT_TIMEOUT, answers.message()).await;
+            let content = tokio::time::timeout(SILENCE_MAX, answers.message()).await;
             let content = content.map_err(silent)?.map_err(refused(what))?;
             // The last report is the file's size.
             content.iter().for_each(|content| said(content.bytes));

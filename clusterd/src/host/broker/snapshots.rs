@@ -6,7 +6,7 @@ use proto::broker as wire;
 
 use super::error::{BrokerError, refused};
 use super::requests::{file, wire_files};
-use super::{Broker, CALL_TIMEOUT, PROBE_TIMEOUT, SNAPSHOT_TIMEOUT};
+use super::{Broker, CALL_TIMEOUT, PROBE_TIMEOUT};
 use crate::node_lease::Lease;
 
 /// The size of one read. Each call reopens its files.
@@ -78,7 +78,8 @@ impl Broker {
             deadline_ns: Some(writer.deadline_ns),
             lease_id: writer.lease_id,
         };
-        let reverted = self.call("revert a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+        let volume = request.volume.clone();
+        let reverted = self.long_call("revert a disk", volume, |mut client| async move {
             client.revert_disk(request).await
         });
         let next = reverted.await?.next;
@@ -145,7 +146,8 @@ impl Broker {
             let what = "merge a deleted snapshot";
             // The predecessor needs nothing of a disk that was added after it.
             let is_needed = request.target.is_some();
-            let call = self.call(what, SNAPSHOT_TIMEOUT, |mut client| async move {
+            let volume = request.volume.clone();
+            let call = self.long_call(what, volume, |mut client| async move {
                 client.merge_snapshot(request).await
             });
             calls.push(async move {
@@ -273,7 +275,8 @@ impl Broker {
             bytes_max: READ_BYTES,
         };
         self.ensure().await?;
-        self.call("read a disk", SNAPSHOT_TIMEOUT, |mut client| async move {
+        let volume = request.volume.clone();
+        self.long_call("read a disk", volume, |mut client| async move {
             client.read_disk(request).await
         })
         .await

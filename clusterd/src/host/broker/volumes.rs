@@ -13,8 +13,8 @@ use crate::host::relays::Relays;
 
 /// Certifying a volume floods it with writes for a while.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(120);
-/// A listing can take many requests.
-const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for updating the cluster backups, excluding the time to copy one.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest acceptable rate for copying a backup.
 const BACKUP_BYTES_S: u64 = 1 << 20;
 
@@ -25,7 +25,8 @@ impl Broker {
         request: wire::ListDisksRequest,
     ) -> Result<Vec<wire::ListedDisk>, BrokerError> {
         self.ensure().await?;
-        let listed = self.call("list the files", LIST_TIMEOUT, |mut client| async move {
+        let volume = request.volume.clone();
+        let listed = self.long_call("list the files", volume, |mut client| async move {
             client.list_disks(request).await
         });
         listed.await.map(|reply| reply.disks)
@@ -48,7 +49,7 @@ impl Broker {
         // Allow for a large file on a slow link.
         let bytes = add.and_then(|file| file.metadata().ok());
         let seconds = bytes.map_or(0, |file| file.len() / BACKUP_BYTES_S);
-        let patience = LIST_TIMEOUT + Duration::from_secs(seconds);
+        let patience = BACKUPS_TIMEOUT + Duration::from_secs(seconds);
         let kept = self.call("store a backup", patience, |mut client| async move {
             client.keep_backups(request).await
         });

@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use host_util::lock::MutexExt;
 use tokio::io::{AsyncReadExt, BufReader};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::buffers::{SERIAL_MASK, SharedBuffers, Window};
 use super::channel::{Channel, Input};
+use super::progress;
 use super::wire::{self, Answer, Failure, Frame, REPLY_BYTES_MAX, Reply, Request};
 use crate::aio::DISK_DEPTH;
 
@@ -89,9 +90,10 @@ impl Connection {
         };
         let (calls, stop) = (connection.calls.clone(), connection.stop.clone());
         let (input, output) = (channel.input, channel.output);
+        let listener = progress::listener();
         host_util::spawn(async move {
             let why = tokio::select! {
-                Err(error) = receive(input, &calls) => error.to_string(),
+                Err(error) = receive(input, &calls, &listener) => error.to_string(),
                 Err(error) = wire::send_frames(output, queue) => error.to_string(),
                 () = silence(&calls, timeout) => format!("no reply for {} s", timeout.as_secs()),
                 () = stop.cancelled() => return,
@@ -230,7 +232,7 @@ impl Calls {
     }
 }
 
-async fn receive(input: Input, calls: &Mutex<Calls>) -> io::Result<()> {
+async fn receive(input: Input, calls: &Mutex<Calls>, listener: &Notify) -> io::Result<()> {
     let mut input = BufReader::with_capacity(16 << 10, input);
     loop {
         let frame = wire::read_message::<Reply>(&mut input, REPLY_BYTES_MAX).await?;
@@ -240,6 +242,9 @@ async fn receive(input: Input, calls: &Mutex<Calls>) -> io::Result<()> {
             if rest.read_buf(&mut data).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+        }
+        if frame.id == wire::PROGRESS_ID {
+            listener.notify_one();
         }
         let mut calls = calls.locked();
         calls.progress = Instant::now();

@@ -80,3 +80,18 @@ async fn only_a_full_reply_uses_the_window() {
         assert_eq!(reply.await.unwrap().1, vec![7u8; length]);
     }
 }
+
+#[tokio::test]
+async fn a_progress_report_reaches_the_timeout_that_opened_the_connection() {
+    let patience = host_util::testing::PATIENCE;
+    let open = async { (connect().await, progress::listener()) };
+    let ((_connection, mut broker), listener) = progress::timeout(patience, open).await.unwrap();
+    let (frames, queue) = mpsc::unbounded_channel();
+    let (id, data) = (wire::PROGRESS_ID, Bytes::new());
+    let message: Reply = Ok(Answer::Done);
+    assert!(frames.send(Frame { id, message, data }).is_ok());
+    drop(frames);
+    wire::send_frames(&mut broker.output, queue).await.unwrap();
+    let reported = tokio::time::timeout(patience, listener.notified());
+    reported.await.unwrap();
+}
