@@ -17,6 +17,15 @@ impl Executor {
         let record = self.vm(monitor.vm())?;
         let wanted = snapshots.iter().filter_map(|id| record.snapshot(*id));
         let wanted: Vec<&Snapshot> = wanted.collect();
+        // After a deletion, the monitor opens the files of an older snapshot.
+        let mut files = Vec::new();
+        for &snapshot in &wanted {
+            if !monitor.status.snapshots.contains(&snapshot.id.0) {
+                files.extend(snapshot.files.iter().take(snapshot.disk_bytes.len()));
+            }
+        }
+        let broker = &self.context.host.broker;
+        broker.load_maps(&self.state, record.id, files).await;
         let kept = monitor.keep_snapshots(&self.state, record, &wanted).await;
         monitors.refresh(nonce).await;
         Ok(kept?)

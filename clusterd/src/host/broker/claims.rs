@@ -22,7 +22,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Broker {
     /// Loads the large maps of a VM's disks and their images, so that this counts against the timeout of neither a claim
-    /// nor a monitor's start. Waits while the load advances. Those steps report any problem with a file.
+    /// nor a monitor's call. Waits while the load advances. Those steps report any problem with a file.
     pub(crate) async fn load_maps(&self, state: &ClusterState, vm: VmId, disks: Vec<&Disk>) {
         let mut files = Vec::new();
         for (id, path, _) in state.large_maps(&disks) {
