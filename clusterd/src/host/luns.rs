@@ -1,7 +1,7 @@
 //! Connects the broker's servers of LUNs, shares and pools to the Raft log: sends them each volume's record or account,
 //! and proposes their steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,11 +106,16 @@ async fn link(
     let (mut sent, mut answers) = (None, Vec::new());
     loop {
         let state = states.borrow_and_update().clone();
+        let paused = paused_trims(&state, me);
         let described = of_node(&state, me).map(|volume| {
             let record = state.luns.get(&volume.id).cloned().unwrap_or_default();
             (
                 volume.id,
-                (describe(&state, volume, me, cert_store), record),
+                (
+                    describe(&state, volume, me, cert_store),
+                    record,
+                    paused.contains(&volume.id),
+                ),
             )
         });
         let now: Sent = described.collect();
@@ -141,8 +146,19 @@ async fn link(
     }
 }
 
-/// Each LUN's description and record.
-type Sent = BTreeMap<VolumeId, (AttachedLun, Arc<LunRecord>)>;
+/// Each LUN's description and record, and whether its trims are paused.
+type Sent = BTreeMap<VolumeId, (AttachedLun, Arc<LunRecord>, bool)>;
+
+/// Lists the LUNs with a large file of a VM that is leaving this node. If the file released a segment, the destination
+/// would have to load its map again, possibly during the downtime.
+fn paused_trims(state: &ClusterState, me: NodeId) -> BTreeSet<VolumeId> {
+    let leaving = (state.migrations.values())
+        .filter(|it| it.from == me && it.to != me && it.is_active())
+        .filter_map(|it| state.vms.get(&it.vm));
+    let files = Vec::from_iter(leaving.flat_map(|vm| vm.written()));
+    let large = state.large_maps(&files);
+    large.iter().map(|(volume, ..)| *volume).collect()
+}
 
 fn describe(
     state: &ClusterState,
@@ -179,19 +195,29 @@ async fn report(me: NodeId, log: Log, verdict: SignedIn) {
 
 /// Returns the LUNs of the next update, if one is needed. Only a new description comes with the whole record.
 fn changes(sent: Option<&Sent>, now: &Sent, is_needed: bool) -> Option<Vec<AttachedLun>> {
-    let is_known = |id: &VolumeId, (lun, record): &(AttachedLun, Arc<LunRecord>)| {
-        let old = sent.and_then(|sent| sent.get(id));
-        old.is_some_and(|old| old.0 == *lun && old.1.changed == record.changed)
-    };
+    let is_known =
+        |id: &VolumeId, (lun, record, is_paused): &(AttachedLun, Arc<LunRecord>, bool)| {
+            let old = sent.and_then(|sent| sent.get(id));
+            old.is_some_and(|old| {
+                old.0 == *lun && old.1.changed == record.changed && old.2 == *is_paused
+            })
+        };
     let is_same =
         sent.map(Sent::len) == Some(now.len()) && now.iter().all(|(id, it)| is_known(id, it));
     let luns = now.iter().map(|(id, entry)| {
         let old = sent.and_then(|sent| sent.get(id));
         let old = old.filter(|old| old.0 == entry.0);
+        let new = || {
+            let mut record = entry.1.clone();
+            if entry.2 {
+                Arc::make_mut(&mut record).may_trim = false;
+            }
+            record
+        };
         let record = match old {
             _ if is_known(id, entry) => Ok(Vec::new()),
-            Some(old) => serde_json::to_vec(&LunDifference::between(&old.1, &entry.1)),
-            None => serde_json::to_vec(&entry.1),
+            Some(old) => serde_json::to_vec(&LunDifference::between(&old.1, &new())),
+            None => serde_json::to_vec(&new()),
         };
         AttachedLun {
             record: record.unwrap_or_default(),
@@ -223,5 +249,76 @@ async fn answer(me: NodeId, log: Log, call: LunCall) -> LunAnswer {
     LunAnswer {
         call: call.id,
         error: error.unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_model::{
+        FIRST_NODE, LogIndex, Migration, MigrationCause, MigrationId, MigrationState, Token,
+    };
+
+    use super::*;
+
+    #[test]
+    fn only_the_source_of_a_large_disks_migration_pauses_trims() {
+        let active = MigrationState::Active {
+            expects: Token(1),
+            reserved: Token(2),
+            reserved_at: LogIndex(1),
+            renewals: 0,
+            ticket: String::new(),
+        };
+        for (stage, to, size_bytes, is_paused) in [
+            (active.clone(), NodeId(2), 8 << 30, true),
+            (active.clone(), NodeId(2), 1 << 30, false),
+            (active, FIRST_NODE, 8 << 30, false),
+            (MigrationState::Queued, NodeId(2), 8 << 30, false),
+        ] {
+            let mut state = crate::admin::tests::cluster();
+            let vm = state.vms.values_mut().next().unwrap();
+            (vm.disks[0].made, vm.disks[0].size_bytes) = (true, size_bytes);
+            let (vm, volume) = (vm.id, vm.disks[0].volume);
+            state.volumes.get_mut(&volume).unwrap().url = "lun:/dev/sdb".into();
+            let migration = Migration {
+                id: MigrationId(99),
+                vm,
+                from: FIRST_NODE,
+                to,
+                state: stage,
+                options: Default::default(),
+                cause: MigrationCause::Asked,
+                actor: String::new(),
+                queued_at_ms: 0,
+                started_at_ms: 0,
+                ended_at_ms: 0,
+                summary: None,
+                disks: Vec::new(),
+                remote: None,
+            };
+            state.migrations.insert(migration.id, migration);
+            assert_eq!(
+                paused_trims(&state, FIRST_NODE).contains(&volume),
+                is_paused
+            );
+            assert!(paused_trims(&state, NodeId(2)).is_empty());
+        }
+    }
+
+    #[test]
+    fn the_broker_learns_when_trims_pause_and_resume() {
+        let mut record = Arc::new(LunRecord::default());
+        Arc::make_mut(&mut record).may_trim = true;
+        let sent = |is_paused: bool| {
+            let entry = (AttachedLun::default(), record.clone(), is_paused);
+            Sent::from([(VolumeId(1), entry)])
+        };
+        for is_paused in [true, false] {
+            let (before, now) = (sent(!is_paused), sent(is_paused));
+            let luns = changes(Some(&before), &now, false).unwrap();
+            let difference: LunDifference = serde_json::from_slice(&luns[0].record).unwrap();
+            assert_eq!(difference.apply_to(&record).unwrap().may_trim, !is_paused);
+            assert!(changes(Some(&now), &now, false).is_none());
+        }
     }
 }
