@@ -25,6 +25,7 @@ mod drain_waits;
 mod exports;
 mod fenced_luns;
 mod fences;
+mod full_state;
 mod generated_requests;
 mod guests;
 mod host_changes;

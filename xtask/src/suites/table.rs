@@ -57,6 +57,7 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::drain_waits",
         "!tests/tests/field::exports",
         "!tests/tests/field::fences",
+        "!tests/tests/field::full_state",
         "!tests/tests/field::generated_requests",
         "!tests/tests/field::guests",
         "!tests/tests/field::host_shutdown",
