@@ -3,10 +3,12 @@
 //! PIDs are reused, so every lookup and signal checks the command line first.
 //!
 //! A killed process can still write: a thread that waits for storage outlives the main thread, and its request completes
-//! when the storage returns. A process is therefore gone only when its last thread has exited.
+//! when the storage returns. A process is therefore gone only when its last thread has exited. That thread waits for
+//! Linux AIO after it has lost the command line, so a *marker* file in the directory identifies the process too.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -92,6 +94,32 @@ pub fn of_folder(folder: &Path) -> Vec<u32> {
         .collect()
 }
 
+/// The name of a process's marker. The start time tells it from a later process with the same PID.
+fn marker(pid: u32) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    Some(format!("process-{pid}-{started}"))
+}
+
+/// Lets [`of_subfolders`] find `pid` until its exit is complete.
+pub(super) fn mark(pid: u32, folder: &Path) {
+    let Some(name) = marker(pid) else { return };
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create_new(true).mode(0o600);
+    if let Err(error) = options.open(folder.join(name))
+        && error.kind() != std::io::ErrorKind::AlreadyExists
+    {
+        tracing::warn!(pid, %error, "cannot record a process in its directory");
+    }
+}
+
+/// Returns the process that `file` marks, if that is exiting.
+fn exiting_process(file: &Path) -> Option<u32> {
+    let name = file.file_name()?.to_str()?;
+    let pid: u32 = name.split('-').nth(1)?.parse().ok()?;
+    (marker(pid)? == name && is_exiting(pid).ok()?).then_some(pid)
+}
+
 /// Every process that belongs to a subdirectory of `parent`, with that directory. Reads `/proc` only once.
 pub(super) fn of_subfolders(parent: &Path) -> Vec<(u32, PathBuf)> {
     let with_folder = |pid: u32| {
@@ -102,10 +130,15 @@ pub(super) fn of_subfolders(parent: &Path) -> Vec<(u32, PathBuf)> {
             (names(argument, &folder) && folder.is_dir()).then_some((pid, folder))
         })
     };
-    of_folder(parent)
-        .into_iter()
-        .filter_map(with_folder)
-        .collect()
+    let mut found = Vec::from_iter(of_folder(parent).into_iter().filter_map(with_folder));
+    for folder in parent.read_dir().into_iter().flatten().flatten() {
+        for file in folder.path().read_dir().into_iter().flatten().flatten() {
+            found.extend(exiting_process(&file.path()).map(|pid| (pid, folder.path())));
+        }
+    }
+    found.sort();
+    found.dedup();
+    found
 }
 
 /// Whether the file of the program that `pid` runs has been replaced or deleted.
@@ -280,8 +313,16 @@ mod tests {
         }
         assert!(!is_gone(pid, folder.path()));
         assert_eq!(of_folder(folder.path()), [pid]);
+        // The command line does not name this directory, as if the process had lost it.
+        let marked = folder.path().join("marked");
+        std::fs::create_dir(&marked).unwrap();
+        std::fs::write(marked.join(format!("process-{pid}-1")), "").unwrap();
+        assert!(of_subfolders(folder.path()).is_empty());
+        mark(pid, &marked);
+        assert_eq!(of_subfolders(folder.path()), [(pid, marked)]);
         kill(pid, folder.path());
         assert!(wait_gone(pid, folder.path(), PATIENCE).await);
+        assert!(of_subfolders(folder.path()).is_empty());
         child.wait().await.unwrap();
     }
 }

@@ -51,6 +51,7 @@ impl Monitors {
         client: MonitorClient<Channel>,
     ) {
         process::reset_oom_score(pid);
+        process::mark(pid, &folder);
         // Inside its PID namespace, the monitor is process 1.
         status.pid = pid;
         let monitor = Monitor {
