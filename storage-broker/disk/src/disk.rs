@@ -27,6 +27,7 @@ mod forward;
 mod local;
 mod open;
 mod shared;
+mod shared_flush;
 mod writes;
 mod zeroes;
 

@@ -7,7 +7,6 @@ mod journal;
 mod link;
 mod ownership;
 mod requests;
-mod shared_flush;
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use self::journal::Change;
 pub(crate) use self::link::dial;
 use self::link::{Link, Priority};
 use self::ownership::Prober;
-use self::shared_flush::SharedFlush;
+use super::shared_flush::SharedFlush;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, ProbeError, RekeyError, StorageRoutes, check_range,
@@ -43,6 +42,7 @@ pub(super) struct BrokeredDisk {
     is_whole_device: bool,
     link: Arc<Link>,
     prober: Prober,
+    /// An SMB server runs one flush of a file at a time.
     flush: SharedFlush,
     _tasks: JoinSet<()>,
     /// Counts unfinished requests.

@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 use self::caching::Caching;
+use super::shared_flush::SharedFlush;
 use super::{
     Disk, DiskError, DiskSpec, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, Extent,
     OpenError, RekeyError, check_range, open_beneath,
@@ -95,6 +96,7 @@ pub struct LocalDisk {
     caching: Arc<Caching>,
     /// Requests that consist of whole units use direct I/O.
     direct_unit_bytes: Option<u64>,
+    flush: SharedFlush,
     held: watch::Sender<bool>,
     status: watch::Sender<DiskStatus>,
     /// Started at the first request, so that its thread inherits the sandbox.
@@ -203,6 +205,7 @@ impl LocalDisk {
             is_device: opened.is_device,
             caching: opened.caching,
             direct_unit_bytes: opened.is_device.then_some(device::BLOCK_BYTES),
+            flush: SharedFlush::default(),
             held: watch::Sender::new(false),
             status: watch::Sender::new(DiskStatus {
                 state: DiskState::Ready,
@@ -385,6 +388,15 @@ impl LocalDisk {
     }
 
     async fn sync(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {
+        let sync = self.sync_data(counted);
+        if self.is_device {
+            return sync.await;
+        }
+        // The kernel reports a failed write of cached pages to only one of the concurrent calls on a descriptor.
+        self.flush.run(sync).await
+    }
+
+    async fn sync_data(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {
         if let DiskState::Failed { reason } = &self.status.borrow().state {
             return Err(DiskError::Failed {
                 reason: reason.clone(),

@@ -1,3 +1,4 @@
+use futures::FutureExt;
 use futures::future::try_join_all;
 use rustix::fs::{MemfdFlags, OFlags, fcntl_getfl, memfd_create};
 
@@ -89,4 +90,18 @@ async fn a_file_system_without_direct_io_keeps_the_page_cache() {
     let (disk, duplicate) = disks(memfd_create("disk", MemfdFlags::CLOEXEC).unwrap().into());
     check_mixed_requests(&disk, &duplicate).await;
     assert!(!has_direct_flag(&disk) && disk.queue.get().is_none());
+}
+
+#[tokio::test]
+async fn a_flush_fails_with_the_one_that_it_overlaps() {
+    let (disk, _) = disks(tempfile::tempfile().unwrap());
+    let threads = disk.threads.try_acquire_many(IN_FLIGHT_MAX as u32).unwrap();
+    let (mut first, mut second) = (disk.flush(), disk.flush());
+    assert!(first.as_mut().now_or_never().is_none());
+    assert!(second.as_mut().now_or_never().is_none());
+    // The first one ends as if it had received the kernel's only report.
+    let reason = String::new();
+    disk.set_state(DiskState::Failed { reason });
+    drop((first, threads));
+    assert!(matches!(second.await, Err(DiskError::Failed { .. })));
 }

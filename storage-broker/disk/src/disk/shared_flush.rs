@@ -1,4 +1,6 @@
-//! Lets concurrent callers share a flush, because an SMB file runs only one at a time.
+//! Lets concurrent callers share a flush, where a file runs only one at a time.
+//!
+//! A caller must poll or drop its future, because later callers wait for it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
