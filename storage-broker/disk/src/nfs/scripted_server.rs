@@ -2,7 +2,7 @@
 //! connections, restart and forget uncommitted data, be full, work out of order.
 //!
 //! The server has one export (any path) with one file, `disk.raw`. CREATE fails with a status that the test chooses.
-//! READ, WRITE and COMMIT must carry the file's group, as fencing requires.
+//! READ, WRITE and COMMIT must carry the file's group, as fencing requires. A listing has 101,000 numbers as names.
 
 use std::io::Cursor;
 use std::net::SocketAddr;
@@ -363,6 +363,25 @@ fn execute(
             world.access.pack(reply).unwrap();
         }
         NFSPROC3_CREATE => refuse(reply, world.create_status, 2),
+        NFSPROC3_READDIRPLUS => {
+            let (arguments, _) = READDIRPLUS3args::unpack(arguments).unwrap();
+            ok.pack(reply).unwrap();
+            0u32.pack(reply).unwrap();
+            0u64.pack(reply).unwrap();
+            let end = arguments.cookie + 200;
+            for number in arguments.cookie..end {
+                1u32.pack(reply).unwrap();
+                number.pack(reply).unwrap();
+                let name = number.to_string();
+                Opaque::borrowed(name.as_bytes()).pack(reply).unwrap();
+                (number + 1).pack(reply).unwrap();
+                1u32.pack(reply).unwrap();
+                attributes(world).pack(reply).unwrap();
+                0u32.pack(reply).unwrap();
+            }
+            0u32.pack(reply).unwrap();
+            (end >= 101_000).pack(reply).unwrap();
+        }
         NFSPROC3_FSSTAT => {
             ok.pack(reply).unwrap();
             0u32.pack(reply).unwrap();

@@ -15,6 +15,7 @@ use nfs3_types::nfs3::fattr3;
 use super::{ConnectionPair, DiskStat, LISTED_MAX, VolumeError, VolumeRef};
 use crate::dialer::Dialer;
 use crate::fence::write_all;
+use crate::lun::wire::Failure;
 use crate::nfs::client::{ListCursor, SetAttributes};
 use crate::nfs::{
     Attributes, Credential, FileHandle, MountError, NfsClient, NfsError, Stable, Status, mount,
@@ -330,21 +331,30 @@ impl NfsVolume {
         client: &NfsClient,
         directory: &FileHandle,
     ) -> Result<Vec<(String, DiskStat)>> {
-        let files = self.list_raw(client, directory).await?.into_iter();
+        let files = self.list_raw(client, directory, "").await?.into_iter();
         Ok(files
             .map(|(name, found)| (name, stat(&Attributes::from(found))))
             .collect())
     }
 
-    /// Like [`Self::list_in`], with all attributes.
+    /// Like [`Self::list_in`], with all attributes, for the names that start with `prefix`.
     pub(super) async fn list_raw(
         &self,
         client: &NfsClient,
         directory: &FileHandle,
+        prefix: &str,
     ) -> Result<Vec<(String, fattr3)>> {
         let broker = self.broker();
         let (mut files, mut from) = (Vec::new(), Some(ListCursor::default()));
-        while let Some(place) = from.filter(|_| files.len() < LISTED_MAX) {
+        while let Some(place) = from {
+            // `.` and `..` do not count.
+            if files.len() > LISTED_MAX + 2 {
+                // Callers take a partial listing, and some a permanent error, for the absence of files.
+                let why =
+                    format!("a directory has more than {LISTED_MAX} files; delete or move some");
+                let error = std::io::Error::other(Failure::Unavailable(why));
+                return Err(VolumeError::from_io(&self.name, "list files", error));
+            }
             let (entries, next) = client
                 .list_raw(broker, directory, &place)
                 .await
@@ -355,7 +365,7 @@ impl NfsVolume {
                 let Some(attributes) = attributes else {
                     continue;
                 };
-                if attributes.uid == self.reference.broker_uid {
+                if attributes.uid == self.reference.broker_uid && name.starts_with(prefix) {
                     files.push((name, attributes));
                 }
             }
@@ -403,6 +413,22 @@ mod tests {
     fn reference(server: &ScriptedServer) -> VolumeRef {
         let url = VolumeUrl::Nfs(server.url());
         VolumeRef::parse(&url.to_string(), "", "cluster-one", 50_000).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_listing_beyond_the_limit_fails() {
+        let server = ScriptedServer::start(4096, 1).await;
+        let volume = NfsVolume::new(server.url(), reference(&server), Dialer::default());
+        let client = volume.connect().await.unwrap().client;
+        let error = volume
+            .list_in(&client, client.root())
+            .await
+            .map(drop)
+            .unwrap_err();
+        assert!(error.to_string().contains("more than 100000"), "{error}");
+        assert!(!error.is_unsupported());
+        let last = volume.list_raw(&client, client.root(), "100999").await;
+        assert_eq!(last.unwrap().len(), 1);
     }
 
     #[tokio::test]

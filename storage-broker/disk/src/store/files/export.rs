@@ -36,7 +36,7 @@ impl PrivateFiles for NfsVolume {
         let Some(directory) = found.map_err(|error| self.failed("list files", error))? else {
             return Ok(Vec::new());
         };
-        let files = self.list_raw(&client, &directory).await?.into_iter();
+        let files = self.list_raw(&client, &directory, "").await?.into_iter();
         let files = files.map(|(name, it)| {
             // A replacement within one tick of the server's clock still has another file ID.
             let version = format!(

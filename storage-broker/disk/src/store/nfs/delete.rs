@@ -83,10 +83,10 @@ impl NfsVolume {
         what: &str,
     ) -> Result<()> {
         let begun = sidecar_name(disk.path.parts().1, TOMBSTONE_PREFIX);
-        for (name, stat) in self.list_in(client, place).await? {
+        for (name, stat) in self.list_raw(client, place, &begun).await? {
             let token = Token::from_gid(stat.gid);
             let in_range = token.is_some_and(|token| (disk.since..=disk.token).contains(&token));
-            if !in_range || !name.starts_with(&begun) {
+            if !in_range {
                 continue;
             }
             let file = match client.lookup(self.broker(), place, &name).await {
