@@ -29,8 +29,8 @@ const QUEUED_MAX: usize = 8;
 /// The longest tolerated outage of the source, as for the channels of a live migration.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
-/// The timeout for 8 MiB, on a slow link.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// A read may first load a large LUN map. The source ends one whose storage stalls, and keepalives detect a lost source.
+const READ_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The interval between progress reports to the source.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -226,15 +226,13 @@ impl Fetch<'_> {
         offset: u64,
     ) -> Result<ReadFileReply, FetchError> {
         let (began, cluster) = (Instant::now(), &remote.cluster);
+        let is_active = || {
+            let state = self.log.state();
+            let migration = state.migrations.get(&self.migration);
+            migration.is_some_and(Migration::is_active)
+        };
         loop {
             let state = self.log.state();
-            if !state
-                .migrations
-                .get(&self.migration)
-                .is_some_and(Migration::is_active)
-            {
-                return Err(FetchError::Ended);
-            }
             let unreachable = |why| Unreachable::new(state.remotes.label(cluster), why);
             let request = ReadFileRequest {
                 key: Some(keys::to_wire(remote.key)),
@@ -243,19 +241,45 @@ impl Fetch<'_> {
             };
             let mut client = client::node_client(self.dialer, cluster, &remote.address)
                 .map_err(|error| unreachable(error.to_string()))?;
-            let (why, is_final) =
-                match tokio::time::timeout(READ_TIMEOUT, client.read_file(request)).await {
-                    Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                    Ok(Err(status)) => (
-                        client::describe(&status),
-                        status.code() == Code::FailedPrecondition,
-                    ),
-                    Err(_) => ("a read timed out".to_owned(), false),
-                };
+            let read = tokio::time::timeout(READ_TIMEOUT, client.read_file(request));
+            let (why, is_final) = match unless_ended(is_active, read).await? {
+                Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                Ok(Err(status)) => (
+                    client::describe(&status),
+                    status.code() == Code::FailedPrecondition,
+                ),
+                Err(_) => ("a read timed out".to_owned(), false),
+            };
             if is_final || began.elapsed() > RECONNECT_TIMEOUT {
                 return Err(unreachable(why).into());
             }
             tokio::time::sleep(RETRY).await;
         }
+    }
+}
+
+/// Waits for `work` while the move is active.
+async fn unless_ended<T>(
+    is_active: impl Fn() -> bool,
+    work: impl Future<Output = T>,
+) -> Result<T, FetchError> {
+    let mut work = std::pin::pin!(work);
+    while is_active() {
+        if let Ok(result) = tokio::time::timeout(RETRY, &mut work).await {
+            return Ok(result);
+        }
+    }
+    Err(FetchError::Ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_read_ends_with_its_move() {
+        let is_active = std::cell::Cell::new(true);
+        let read = unless_ended(|| is_active.take(), std::future::pending::<()>());
+        assert!(matches!(read.await, Err(FetchError::Ended)));
     }
 }
