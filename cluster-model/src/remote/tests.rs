@@ -295,6 +295,31 @@ fn prepared_import_only_reserves_memory() {
 }
 
 #[test]
+fn remotes_reach_their_documented_limit() {
+    let Scene { mut a, b, .. } = scene();
+    let pair = |number: usize| -> crate::Command {
+        let id = format!("peer{number}");
+        let command = RemoteCommand::Pair {
+            name: name(&id),
+            identity: ClusterIdentity {
+                id,
+                ..own_identity(&b.state).unwrap()
+            },
+            allowance: Allowance::default(),
+        };
+        command.into()
+    };
+    for number in a.state.remotes.peers.len()..256 {
+        a.state.suppose(&pair(number)).unwrap();
+    }
+    let refused = a.refused(pair(256));
+    assert!(matches!(
+        refused,
+        crate::Rejection::TooLarge { max: 256, .. }
+    ));
+}
+
+#[test]
 fn used_tokens_and_removed_keys_are_invalid() {
     let Scene { mut a, b, .. } = scene();
     let secret_hash = hash("secret");

@@ -187,3 +187,41 @@ fn a_sign_in_does_not_outlast_a_change_of_its_provider() {
     world.refused(through_oidc("verified-before"));
     assert!(open_ids(&world).is_empty());
 }
+
+#[test]
+fn users_reach_their_documented_limit() {
+    let mut world = World::new(1, 1_024);
+    let add = |number: u32| -> Command {
+        let command = SignInCommand::PutUser {
+            name: format!("user{number}"),
+            expects: None,
+            user: user(),
+        };
+        command.into()
+    };
+    for number in 0..1_024 {
+        world.state.suppose(&add(number)).unwrap();
+    }
+    let refused = world.refused(add(1_024));
+    assert!(matches!(refused, Rejection::TooLarge { max: 1_024, .. }));
+}
+
+#[test]
+fn a_session_beyond_the_documented_limit_ends_the_oldest() {
+    let mut world = World::new(1, 1_024);
+    world.done(open(session("first", "ann", None)));
+    // Each sign-in visits all sessions, so copies fill the table.
+    for number in 2..2_048 {
+        let (state, id) = (&mut world.state, format!("s{number}"));
+        let mut token = state.trust.access_tokens["first"].clone();
+        token.user = name(&id);
+        state.trust.access_tokens.insert(id.clone(), token);
+        let copy = state.sign_in.sessions["first"].clone();
+        state.sign_in.sessions.insert(id, copy);
+    }
+    for (id, has_first) in [("last", true), ("surplus", false)] {
+        world.done(open(session(id, "bob", None)));
+        let ids = open_ids(&world);
+        assert_eq!((ids.len(), ids.contains(&"first")), (2_048, has_first));
+    }
+}

@@ -4,7 +4,10 @@ use crate::operations::{KeyCommand, Retention, ScheduleSpec, SnapshotScheduleSpe
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::{Quota, Team};
 use crate::testing::{World, account, join, join_token, name, network};
-use crate::{Command, ImageChange, Name, NodeId, NodeRole, Rejection, Rule, SchedulingCommand};
+use crate::{
+    Command, ImageChange, MigrationCause, MigrationId, Name, NodeId, NodeRole, Rejection, Rule,
+    SchedulingCommand,
+};
 
 #[track_caller]
 fn assert_full(rejection: &Rejection, limit: u64) {
@@ -116,4 +119,20 @@ fn nodes_reach_their_documented_limit() {
     }
     world.done(join_token("surplus", NodeRole::Learner));
     assert_full(&world.refused(join("surplus")), 1_000);
+}
+
+#[test]
+fn open_migrations_reach_their_documented_limit() {
+    let mut world = World::new(2, 4_096);
+    let [first, last, surplus] = ["a", "b", "c"].map(|label| world.running(label, 64, NodeId(1)));
+    let first = world.queue(first, NodeId(2), MigrationCause::Asked);
+    // Copies stand for the migrations of other VMs, which would take long to create.
+    for number in 2..10_000 {
+        let mut copy = world.state.migrations[&first].clone();
+        copy.id = MigrationId(1_000_000 + number);
+        world.state.migrations.insert(copy.id, copy);
+    }
+    let queue = |vm| World::queue_command(vm, NodeId(2), MigrationCause::Asked);
+    world.state.suppose(&queue(last)).unwrap();
+    assert_full(&world.state.suppose(&queue(surplus)).unwrap_err(), 10_000);
 }
