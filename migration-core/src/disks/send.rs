@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{CopyStage, CopyStatus, DiskSource, Finish, sum, throttle, update_status};
 use crate::clock::monotonic_ns;
@@ -395,9 +396,13 @@ impl DiskSender {
 
 type Read = (Piece, Result<Option<Bytes>, HostError>);
 
-fn read(disk: Arc<dyn DiskSource>, piece: Piece) -> BoxFuture<'static, Read> {
+/// Reads in a task of its own. Nothing polls the result while the link is busy, and a suspended read would keep queue slots
+/// or locks that the guest needs.
+pub(super) fn read(disk: Arc<dyn DiskSource>, piece: Piece) -> BoxFuture<'static, Read> {
     let (_, offset, length) = piece;
-    Box::pin(async move { (piece, disk.read(offset, length as u32).await) })
+    let task = host_util::spawn(async move { disk.read(offset, length as u32).await });
+    let task = AbortOnDropHandle::new(task);
+    Box::pin(async move { (piece, task.await.unwrap_or_else(|error| Err(error.into()))) })
 }
 
 async fn more(disks: &[Arc<dyn DiskSource>]) {

@@ -3,7 +3,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use host_util::testing::PATIENCE;
+use host_util::testing::{PATIENCE, wait_until};
 use tokio::io::{AsyncReadExt, copy};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -314,4 +314,13 @@ async fn no_heartbeat_precedes_the_first_reply() {
     assert!(reader.expect(Kind::Heartbeat).await.is_ok());
     drop(answers);
     answering.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_read_ends_while_nothing_polls_it() {
+    let disk = Disk::new(|_| 1);
+    let read = send::read(disk.clone(), (0, 0, 1));
+    let has_ended = async || Ok((Arc::strong_count(&disk) == 1).then_some(()));
+    wait_until("the read ends", has_ended).await.unwrap();
+    assert_eq!(read.await.1.unwrap(), Some(Bytes::from_static(&[1])));
 }
