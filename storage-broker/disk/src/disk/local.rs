@@ -14,12 +14,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use cluster_model::ids::Token;
+use host_util::lock::MutexExt;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use tokio::runtime::Handle;
@@ -97,6 +98,8 @@ pub struct LocalDisk {
     /// Requests that consist of whole units use direct I/O.
     direct_unit_bytes: Option<u64>,
     flush: SharedFlush,
+    /// Locked by the thread that flushes, which can outlive its caller.
+    sync_turn: Arc<Mutex<()>>,
     held: watch::Sender<bool>,
     status: watch::Sender<DiskStatus>,
     /// Started at the first request, so that its thread inherits the sandbox.
@@ -206,6 +209,7 @@ impl LocalDisk {
             caching: opened.caching,
             direct_unit_bytes: opened.is_device.then_some(device::BLOCK_BYTES),
             flush: SharedFlush::default(),
+            sync_turn: Arc::default(),
             held: watch::Sender::new(false),
             status: watch::Sender::new(DiskStatus {
                 state: DiskState::Ready,
@@ -388,31 +392,25 @@ impl LocalDisk {
     }
 
     async fn sync(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {
-        let sync = self.sync_data(counted);
-        if self.is_device {
-            return sync.await;
-        }
-        // The kernel reports a failed write of cached pages to only one of the concurrent calls on a descriptor.
-        self.flush.run(sync).await
-    }
-
-    async fn sync_data(&self, counted: Arc<PendingRequest>) -> Result<(), DiskError> {
-        if let DiskState::Failed { reason } = &self.status.borrow().state {
-            return Err(DiskError::Failed {
-                reason: reason.clone(),
-            });
-        }
-        match self.once(counted, File::sync_data).await? {
-            Ok(()) => Ok(()),
-            // The kernel forgets which pages it failed to write, so a retry would falsely succeed.
-            Err(error) => {
-                let reason = format!("fdatasync: {error}");
-                self.set_state(DiskState::Failed {
-                    reason: reason.clone(),
-                });
-                Err(DiskError::Failed { reason })
+        let (status, turn) = (self.status.clone(), self.sync_turn.clone());
+        // The kernel reports a failed write to only one call, even if its caller has given up. A retry would falsely succeed.
+        let sync = move |file: &File| {
+            let _turn = turn.locked();
+            if let DiskState::Failed { reason } = &status.borrow().state {
+                return Err(io::Error::other(reason.clone()));
             }
-        }
+            file.sync_data().map_err(|error| {
+                let reason = format!("fdatasync: {error}");
+                let error = io::Error::other(reason.clone());
+                status.send_modify(|status| status.state = DiskState::Failed { reason });
+                error
+            })
+        };
+        let failed = |error: io::Error| DiskError::Failed {
+            reason: error.to_string(),
+        };
+        let flush = async { self.once(counted, sync).await?.map_err(failed) };
+        self.flush.run(flush).await
     }
 }
 

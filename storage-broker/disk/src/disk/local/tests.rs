@@ -105,3 +105,18 @@ async fn a_flush_fails_with_the_one_that_it_overlaps() {
     drop((first, threads));
     assert!(matches!(second.await, Err(DiskError::Failed { .. })));
 }
+
+#[tokio::test]
+async fn an_abandoned_flush_records_its_failure() {
+    let (mut disk, _) = disks(tempfile::tempfile().unwrap());
+    // This device cannot be flushed.
+    disk.file = Arc::new(File::open("/dev/null").unwrap());
+    {
+        let _turn = disk.sync_turn.locked();
+        assert!(disk.flush().now_or_never().is_none());
+    }
+    let mut status = disk.watch();
+    let failed = status.wait_for(|it| matches!(it.state, DiskState::Failed { .. }));
+    let failed = tokio::time::timeout(host_util::testing::PATIENCE, failed).await;
+    failed.unwrap().unwrap();
+}
