@@ -6,9 +6,9 @@
 
 /// QEMU's NBD client keeps this many requests in flight, so a flush that covers more writes is the faster method.
 const WRITES_PER_FLUSH_MAX: u32 = 16;
-/// A flush that a write overlaps adds 2 to the evidence, and any other subtracts 1.
+/// Each sign of concurrent writers adds 2 to the evidence, and a flush without one subtracts 1.
 const EVIDENCE_MIN: u8 = 6;
-/// The writes that are written through before the guest's behavior is observed again.
+/// The writes that are written through after the last such sign.
 const TERM_WRITES: u32 = 512;
 
 /// The flushes of one disk.
@@ -43,17 +43,25 @@ impl Flushes {
 
     /// Returns the mark for [`Flushes::end_flush`], or `None` if every acknowledged change is durable.
     pub fn begin_flush(&mut self) -> Option<u64> {
-        self.writes = 0;
-        (self.flushed < Some(self.changes)).then_some(self.changes)
+        let is_needed = self.flushed < Some(self.changes);
+        // QEMU repeats a flush only if another request's write has completed meanwhile.
+        if std::mem::take(&mut self.writes) == 0 && !is_needed {
+            self.observe_concurrency();
+        }
+        is_needed.then_some(self.changes)
     }
 
     /// Records a successful flush.
     pub fn end_flush(&mut self, mark: u64) {
         self.flushed = self.flushed.max(Some(mark));
-        self.evidence = match self.writes {
-            1..=WRITES_PER_FLUSH_MAX => EVIDENCE_MIN.min(self.evidence + 2),
-            _ => self.evidence.saturating_sub(1),
-        };
+        match self.writes {
+            1..=WRITES_PER_FLUSH_MAX => self.observe_concurrency(),
+            _ => self.evidence = self.evidence.saturating_sub(1),
+        }
+    }
+
+    fn observe_concurrency(&mut self) {
+        self.evidence = EVIDENCE_MIN.min(self.evidence + 2);
         if self.evidence == EVIDENCE_MIN {
             self.term_writes_left = TERM_WRITES;
         }
@@ -70,7 +78,8 @@ mod tests {
         let entry = "(w)(w)(w)(W)";
         for history in [
             "().w().w()w()w()ww()w".to_owned(),
-            "(w)()w()w".repeat(9),
+            "ww()w()".repeat(9),
+            format!("{}W.W.", "ww().".repeat(5)),
             format!("({})", "w".repeat(17)).repeat(9),
             format!("{entry}.{}w()", "W".repeat(16)),
             format!("{entry}{}w()w(w)W", "W.".repeat(512)),

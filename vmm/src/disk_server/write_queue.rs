@@ -10,8 +10,8 @@ use std::sync::Arc;
 use storage_disk::disk::DiskError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Queued bytes of one disk.
-const BYTES_MAX: u32 = 32 << 20;
+/// Queued bytes of one disk. More would not fit the buffers that it shares with a broker, and cost two more copies.
+const BYTES_MAX: u32 = 16 << 20;
 /// Queued writes of one disk: the size of a virtio queue.
 const WRITES_MAX: u32 = 256;
 /// Writes that are aligned to this suit every device, so only a failure of the whole disk can refuse them.
