@@ -148,7 +148,13 @@ pub fn machine() -> String {
         Ok(_) => "",
         Err(_) => ", no KVM: guests in user mode",
     };
-    format!("{cores} × {model}, Linux {}{guests}", kernel.trim())
+    // These instructions speed up TLS.
+    let has_vaes = cpu.split_whitespace().any(|flag| flag == "vaes");
+    let vaes = if has_vaes { "with" } else { "without" };
+    format!(
+        "{cores} × {model} {vaes} VAES, Linux {}{guests}",
+        kernel.trim()
+    )
 }
 
 /// Returns the nearest-rank percentile for `share` (0 to 1), or 0 if there are no values.

@@ -27,6 +27,9 @@ const HOLD: &str = "agent.before_send=hold";
 /// The daemon logs this when it reaches that failpoint.
 const HELD: &str = "failpoint holds";
 
+/// More than the guest has, because the hypervisor takes some of it back during a migration.
+const WARM_BYTES: usize = 3 << 30;
+
 /// A migration and its cost.
 pub struct Run {
     pub end: MigrationView,
@@ -69,6 +72,18 @@ fn total_cpu_s(processes: &[Process]) -> anyhow::Result<f64> {
     processes.iter().map(Process::cpu_s).sum()
 }
 
+/// Touches and frees the memory that a destination will get next.
+///
+/// A host that is itself a VM may return free memory to its hypervisor. The first touch of such memory costs up to a second
+/// more per GiB, which would fall on whichever side migrates after a pause.
+pub fn warm_free_memory() -> anyhow::Result<()> {
+    let mut memory = memmap2::MmapMut::map_anon(WARM_BYTES)?;
+    // A kernel without huge pages refuses this, as it does for QEMU.
+    let _ = memory.advise(memmap2::Advice::HugePage);
+    memory.iter_mut().step_by(4096).for_each(|byte| *byte = 1);
+    Ok(())
+}
+
 pub async fn migrate(ours: &BatonVm, how: Options, downtime_ms: u32) -> anyhow::Result<Run> {
     let (cluster, source) = (&ours.cluster, ours.processes().await?);
     let node = cluster.vm(VM).await?.node;
@@ -85,6 +100,7 @@ pub async fn migrate(ours: &BatonVm, how: Options, downtime_ms: u32) -> anyhow::
     let id = ours.begin_migration(how, downtime_ms).await?;
     let is_held = async || Ok((holds()? > holds_before).then_some(()));
     wait_until("the destination", is_held).await?;
+    warm_free_memory()?;
     let mut groups = find_groups(ours, source)?;
     cluster.arm(&node, "")?;
 

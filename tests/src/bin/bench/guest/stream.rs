@@ -45,6 +45,7 @@ pub async fn measure(
                 multifd,
                 ..with_tls(downtime_ms)
             };
+            cpu::warm_free_memory()?;
             theirs[index].push(plain.migrate(options).await?);
         }
     }
