@@ -13,7 +13,6 @@ mod flushes;
 #[cfg(test)]
 mod tests;
 mod thread;
-pub(crate) mod vhost_user;
 mod write_queue;
 
 use std::ops::Range;

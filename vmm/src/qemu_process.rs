@@ -6,7 +6,6 @@
 //! The children inherit sockets and in-memory files, and open none of the VM's files themselves.
 
 mod arguments;
-mod attachment;
 mod compute;
 mod cpu_argument;
 mod cpu_models;
@@ -37,7 +36,6 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::machine_file::{MachineFile, MachineNic, MachineQemu};
 
 use self::arguments::{CommandLine, Inherited, InheritedTap};
-use self::attachment::Attachment;
 pub(crate) use self::compute::{AddedDevice, ComputeLayout};
 pub use self::cpu_argument::cpu_model;
 pub(crate) use self::devices::{DeviceModels, device_id, tap_mode};
@@ -222,7 +220,7 @@ impl Starter<'_> {
         let (qmp, serial, agent) = (lent.pair()?, lent.pair()?, lent.pair()?);
         let (variables, far_variables) = is_uefi.then(|| lent.pair()).transpose()?.unzip();
         let seen = (0..file.disks.len()).filter(|number| file.disks[*number].bus != Bus::Nvram);
-        let (mut disks, far_disks): (Vec<_>, _) = seen
+        let (disks, far_disks): (Vec<_>, _) = seen
             .clone()
             .map(|_| socket_pair().and_then(|(near, far)| Ok((near, lent.lend(far)?))))
             .collect::<io::Result<_>>()?;
@@ -284,15 +282,6 @@ impl Starter<'_> {
         if pc.san.luns.iter().any(|lun| lun.reservations) {
             let helper = self.start_reservation_helper(sockets.as_deref())?;
             waiting.reservation_helper = Some(Box::new(helper));
-        }
-        if Attachment::of(file) != Attachment::Nbd {
-            let unconfined = || io::Error::other("vhost-user disks need a sandboxed QEMU");
-            let directory = sockets.as_deref().ok_or_else(unconfined)?;
-            disks.clear();
-            for number in seen.clone() {
-                let listener = sockets::listen_for_disk(directory, number, file.confinement.uid)?;
-                waiting.disk_listeners.push((number, listener));
-            }
         }
         let listen = |directory| MigrationListener::open(directory, file.confinement.uid);
         let incoming = sockets.as_deref().filter(|_| file.incoming.is_some());

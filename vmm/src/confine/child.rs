@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{OwnedFd, RawFd};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -92,8 +92,6 @@ pub struct ConfinedChild {
     pub last_argument: String,
     /// The helper that must be released before this QEMU.
     pub(crate) reservation_helper: Option<Box<ConfinedChild>>,
-    /// The number and socket of each vhost-user disk, which QEMU connects to as soon as it is released.
-    pub(crate) disk_listeners: Vec<(usize, UnixListener)>,
 }
 
 impl ConfinedChild {
@@ -162,7 +160,6 @@ impl Launch {
                 measures,
                 last_argument: String::new(),
                 reservation_helper: None,
-                disk_listeners: Vec::new(),
             },
         ))
     }

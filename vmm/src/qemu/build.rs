@@ -115,9 +115,6 @@ async fn build(
     for (number, socket) in qemu.disks {
         served.serve_inherited(number, socket)?;
     }
-    for (number, listener) in std::mem::take(&mut qemu.waiting.disk_listeners) {
-        served.serve_vhost_user(number, listener)?;
-    }
     let mut links = Links::default();
     for (number, (nic, tap)) in file.nics.iter().zip(qemu.taps).enumerate() {
         links.add(Link::new(nic, format!("net{number}"), tap)?);

@@ -1,6 +1,6 @@
 //! Connects the VM's disks to QEMU, and grows them while it runs. Each disk is an NBD export on its own connection.
 
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster_model::replicated::state::{Bus, Device};
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::guest::QemuGuest;
 use super::{exports, throttle};
-use crate::disk_server::{self, DiskThread, RequestGate, vhost_user};
+use crate::disk_server::{self, DiskThread, RequestGate};
 use crate::nvram::Nvram;
 use crate::spec::MachineDisk;
 
@@ -46,15 +46,6 @@ struct Nodes {
     raw: String,
     /// The child of `raw`, which is replaced when the disk grows.
     connection: String,
-}
-
-impl Nodes {
-    fn at_start(number: usize) -> Nodes {
-        Nodes {
-            raw: format!("disk{number}"),
-            connection: format!("nbd{number}"),
-        }
-    }
 }
 
 /// The disks of one VM, in order.
@@ -121,19 +112,11 @@ impl Disks {
     pub fn serve_inherited(&self, number: usize, socket: UnixStream) -> Result<(), HostError> {
         let mut drives = self.lock();
         let drive = drives.get_mut(number).ok_or("no such disk")?;
-        drive.nodes = Some(Nodes::at_start(number));
+        drive.nodes = Some(Nodes {
+            raw: format!("disk{number}"),
+            connection: format!("nbd{number}"),
+        });
         Ok(drive.serve(socket)?)
-    }
-
-    /// Serves a disk on the vhost-user socket that QEMU's command line names.
-    pub fn serve_vhost_user(&self, number: usize, listener: UnixListener) -> Result<(), HostError> {
-        let mut drives = self.lock();
-        let drive = drives.get_mut(number).ok_or("no such disk")?;
-        drive.nodes = Some(Nodes::at_start(number));
-        let disk = (drive.disk.clone(), self.gate.clone(), self.nvram.clone());
-        let _entered = drive.thread.runtime().enter();
-        vhost_user::serve(drive.closed.clone(), listener, disk, drive.config.read_only)?;
-        Ok(())
     }
 
     fn set_nodes(&self, drive: &Drive, nodes: Nodes) {

@@ -19,7 +19,6 @@ use cluster_model::replicated::limits::{CDROMS, XAPIC_VCPUS_MAX};
 use cluster_model::replicated::state::{Bus, Firmware, HardwareRevision, Os, QemuConfig, VmUuid};
 use proto::machine_file::{MachineFile, MachineQemu};
 
-use super::attachment::Attachment;
 use super::compute::ComputeLayout;
 use super::cpu_argument::cpu;
 use super::devices::DeviceModels;
@@ -72,11 +71,8 @@ impl CommandLine {
         inherited: &Inherited,
     ) -> CommandLine {
         let mut line = CommandLine::default();
-        let flags = ["-S", "-nodefaults", "-no-user-config"];
+        let flags = ["-S", "-nodefaults", "-no-user-config", "-only-migratable"];
         line.arguments.extend(flags.map(str::to_owned));
-        if Attachment::of(file) != Attachment::VhostDevice {
-            line.arguments.push("-only-migratable".to_owned());
-        }
         line.board(file, pc, qemu);
         line.firmware(pc, qemu, inherited);
         line.devices(file, inherited);
@@ -308,29 +304,7 @@ impl CommandLine {
             } else {
                 ",discard=unmap"
             };
-            let path = format!("{SOCKETS}/{}{number}", sockets::DISK);
-            match Attachment::of(file) {
-                Attachment::Nbd => self.export(&format!("nbd{number}"), *socket, access),
-                Attachment::VhostDriver => {
-                    let driver = "driver=virtio-blk-vhost-user,cache.direct=on";
-                    self.host(
-                        "-blockdev",
-                        format!("{driver},node-name=nbd{number},path={path}{access}"),
-                    );
-                }
-                Attachment::VhostDevice => {
-                    let slot = disk.slot.map_or(number, usize::from);
-                    let (kind, _) = slots::disk(revision, Bus::Virtio, slot);
-                    let kind = kind.replace("virtio-blk-pci", "vhost-user-blk-pci");
-                    let index = models.boot_index(CDROMS + number);
-                    self.host("-chardev", format!("socket,id=disk{number},path={path}"));
-                    self.device(
-                        &format!("{kind},num-queues=1,queue-size=256"),
-                        &format!(",chardev=disk{number},bootindex={index}"),
-                    );
-                    continue;
-                }
-            }
+            self.export(&format!("nbd{number}"), *socket, access);
             self.host(
                 "-blockdev",
                 format!("driver=raw,node-name=disk{number},file=nbd{number}{access}"),

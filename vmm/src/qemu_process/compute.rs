@@ -7,7 +7,6 @@
 use cluster_model::replicated::state::{Additions, Compute, Topology};
 use proto::machine_file::MachineFile;
 
-use super::attachment::Attachment;
 use super::cpu_argument::cpu_model;
 
 /// The sizes of NUMA nodes without huge pages are multiples of this, so that transparent huge pages line up.
@@ -32,8 +31,6 @@ pub(crate) struct ComputeLayout {
     pub topology: Topology,
     options: Compute,
     cpu_model: String,
-    /// Whether the monitor maps the memory too.
-    is_shared: bool,
 }
 
 impl ComputeLayout {
@@ -46,7 +43,6 @@ impl ComputeLayout {
             topology: options.topology(file.vcpus),
             options,
             cpu_model: file.qemu.as_ref().map_or("", cpu_model).to_owned(),
-            is_shared: Attachment::of(file) != Attachment::Nbd,
         }
     }
 
@@ -72,9 +68,6 @@ impl ComputeLayout {
         let mut options = vec![("-smp", smp), ("-m", memory)];
         if self.numa_nodes() > 1 || self.options.huge_page_mib.is_some() {
             options.extend(self.numa_options());
-        } else if self.is_shared {
-            options.push(("-object", self.backend("pc.ram", memory_mib)));
-            options.push(("-machine", "memory-backend=pc.ram".to_owned()));
         }
         options
     }
@@ -104,7 +97,6 @@ impl ComputeLayout {
     fn backend(&self, id: &str, size_mib: u64) -> String {
         let bytes = size_mib << 20;
         match self.options.huge_page_mib.map(|mib| u64::from(mib) << 20) {
-            None if self.is_shared => format!("memory-backend-memfd,id={id},size={bytes},share=on"),
             None => format!("memory-backend-ram,id={id},size={bytes}"),
             // The mapping reserves its pages, so a host without enough fails here and not at the guest's first access.
             Some(page) => {

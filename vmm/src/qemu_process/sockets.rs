@@ -18,7 +18,6 @@ use crate::confine::child::SOCKETS;
 const OUTGOING: &str = "outgoing";
 const INCOMING: &str = "incoming";
 pub(super) const RESERVATIONS: &str = "reservations";
-pub(super) const DISK: &str = "disk";
 
 fn listen(path: &Path, user: Option<u32>) -> io::Result<UnixListener> {
     let listener = UnixListener::bind(path)?;
@@ -33,15 +32,6 @@ pub(super) fn listen_for_reservations(
     user: Option<u32>,
 ) -> io::Result<UnixListener> {
     listen(&directory.join(RESERVATIONS), user)
-}
-
-/// Creates the vhost-user socket of a disk in `directory`, as the host names it.
-pub(super) fn listen_for_disk(
-    directory: &Path,
-    number: usize,
-    user: Option<u32>,
-) -> io::Result<UnixListener> {
-    listen(&directory.join(format!("{DISK}{number}")), user)
 }
 
 /// Accepts the connections of QEMU's outgoing migrations.

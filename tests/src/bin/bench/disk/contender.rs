@@ -20,10 +20,6 @@ pub enum Contender {
     Default,
     /// Baton, reading a shared image.
     Linked,
-    /// Baton, with vhost-user through QEMU's block driver; needs libblkio.
-    Fast,
-    /// Baton, with QEMU's vhost-user device.
-    Direct,
     /// Plain QEMU, with I/O in its main loop.
     Qemu,
     /// Plain QEMU, with an I/O thread.
@@ -40,8 +36,7 @@ enum Launch {
 impl Contender {
     fn launch(self) -> Launch {
         match self {
-            // The monitor chooses vhost-user by the VM's name.
-            Contender::Default | Contender::Fast | Contender::Direct => Launch::Baton(""),
+            Contender::Default => Launch::Baton(""),
             Contender::Linked => Launch::Baton(" --linked"),
             Contender::Qemu => Launch::Plain(""),
             Contender::QemuIothread => Launch::Plain(",iothread=io"),
@@ -99,11 +94,6 @@ impl Group {
                 }
             };
             guest.console.wait_for(READY).await?;
-            if matches!(contender, Contender::Fast | Contender::Direct) {
-                let lines = guest.processes.iter().filter_map(|it| it.arguments().ok());
-                let is_attached = lines.flatten().any(|it| it.contains("vhost-user"));
-                ensure!(is_attached, "{name} does not use vhost-user");
-            }
             if !contender.is_plain() && contender != Contender::Linked {
                 let is_full =
                     async || Ok(cluster.vm(&name).await?.image_disks.is_none().then_some(()));

@@ -11,8 +11,6 @@ use crate::load_guest::Load;
 
 /// QEMU's NBD client keeps no more requests in flight.
 const DEFAULT_DEPTH_MAX: u32 = 16;
-/// The depth at which vhost-user must keep up with plain QEMU.
-const FAST_DEPTH: u32 = 64;
 
 /// The results of one load on one kind of volume.
 pub struct Case {
@@ -50,13 +48,8 @@ impl Case {
         plain.max_by(|a, b| median(&a.1.iops).total_cmp(&median(&b.1.iops)))
     }
 
-    fn ratios(
-        &self,
-        contender: Contender,
-        theirs: &Rounds,
-        of: fn(&Rounds) -> &Vec<f64>,
-    ) -> Option<Vec<f64>> {
-        let ours = self.results.get(&contender)?;
+    fn ratios(&self, contender: Contender, of: fn(&Rounds) -> &Vec<f64>) -> Option<Vec<f64>> {
+        let (ours, theirs) = (self.results.get(&contender)?, self.baseline(contender)?.1);
         Some(
             of(ours)
                 .iter()
@@ -131,37 +124,12 @@ pub fn add_summary(result: &mut figures::Result, cases: &[Case]) {
         Measure::Rate,
         crowded,
     );
-    for contender in [Contender::Fast, Contender::Direct] {
-        add_vhost_user(result, contender, cases);
-    }
-}
-
-/// Adds the worst cases up to [`FAST_DEPTH`], and at that depth alone.
-fn add_vhost_user(result: &mut figures::Result, contender: Contender, cases: &[Case]) {
-    for (prefix, depths) in [
-        (contender.to_string(), 1..=FAST_DEPTH),
-        (
-            format!("{contender}_d{FAST_DEPTH}"),
-            FAST_DEPTH..=FAST_DEPTH,
-        ),
-    ] {
-        let within = cases.iter().filter(|it| depths.contains(&it.load.depth));
-        let shared = within.filter(|it| matches!(it.volume, Volume::Nfs | Volume::Lun));
-        let name = format!("{prefix}_over_qemu");
-        add_worst(result, &name, contender, Measure::Rate, shared.clone());
-        let small = shared.filter(|it| it.volume == Volume::Lun && it.load.kib == 4);
-        for (peer, measure) in [("qemu", Measure::Cpu), ("default", Measure::CpuOverDefault)] {
-            let name = format!("{prefix}_cpu_over_{peer}");
-            add_worst(result, &name, contender, measure, small.clone());
-        }
-    }
 }
 
 #[derive(Clone, Copy)]
 enum Measure {
     Rate,
     Cpu,
-    CpuOverDefault,
 }
 
 /// Adds the ratios of the case with the worst median, if the contender and its baseline ran at all.
@@ -173,15 +141,9 @@ fn add_worst<'c>(
     cases: impl Iterator<Item = &'c Case>,
 ) {
     let scored = cases.filter_map(|case| {
-        let theirs = match measure {
-            Measure::Rate | Measure::Cpu => case.baseline(contender)?.1,
-            Measure::CpuOverDefault => case.results.get(&Contender::Default)?,
-        };
         let (ratios, sign) = match measure {
-            Measure::Rate => (case.ratios(contender, theirs, |it| &it.iops)?, 1.0_f64),
-            Measure::Cpu | Measure::CpuOverDefault => {
-                (case.ratios(contender, theirs, |it| &it.cpu_us)?, -1.0)
-            }
+            Measure::Rate => (case.ratios(contender, |it| &it.iops)?, 1.0_f64),
+            Measure::Cpu => (case.ratios(contender, |it| &it.cpu_us)?, -1.0),
         };
         Some((sign * median(&ratios), ratios, case))
     });
