@@ -4,12 +4,10 @@
 //! QEMU and export drivers mirror the gate in a [`RequestGate`], where requests wait instead of failing. A *drain* also
 //! waits for the requests in flight and flushes the disks, as a migration needs before it hands them over.
 //!
-//! NBD copies all data through a socket. A vhost-user-blk prototype saved about a third of the CPU time per request,
-//! with no clear difference in rate. It would need shared guest memory and a new hardware revision, and writes would
-//! still be copied for the replay log. QEMU's libblkio driver would keep the block layer, but Debian 12's QEMU 10
-//! lacks it.
+//! Concurrent flushes of a guest take a storage round trip each. QEMU sends them one at a time (`bdrv_co_flush`), and
+//! each waits for the writes that were queued meanwhile. Writing those through does not help: QEMU 10 then completes the
+//! flush only with the write's reply (`receive_mutex` in `block/nbd.c`).
 
-mod flushes;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -33,7 +31,6 @@ pub use storage_disk::socket::socket_pair;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::flushes::Flushes;
 pub use self::thread::DiskThread;
 use self::write_queue::WriteQueue;
 use crate::nvram::Nvram;
@@ -175,7 +172,6 @@ pub fn for_qemu(
         gate: gate.clone(),
         nvram: nvram.cloned(),
         queue: Arc::default(),
-        flushes: Arc::default(),
     })
 }
 
@@ -186,7 +182,6 @@ struct ServedDisk {
     gate: Arc<RequestGate>,
     nvram: Option<Arc<Nvram>>,
     queue: Arc<WriteQueue>,
-    flushes: Arc<Mutex<Flushes>>,
 }
 
 fn bytes(offset: u64, length: u64) -> Range<u64> {
@@ -201,16 +196,6 @@ impl ServedDisk {
     {
         self.queue.settled(range).await?;
         self.complete(self.gate.admitted_owned().await, run).await
-    }
-
-    /// Runs a request that the next flush must cover.
-    async fn change<F>(&self, range: Range<u64>, run: impl Fn() -> F) -> Result<(), DiskError>
-    where
-        F: Future<Output = Result<(), DiskError>>,
-    {
-        let result = self.request(range, run).await;
-        self.flushes.locked().changed();
-        result
     }
 
     /// A write to a full volume is given back so that the disks can drain. It is repeated when the guest resumes, possibly on
@@ -255,13 +240,9 @@ impl Disk for ServedDisk {
 
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), DiskError> {
         let range = bytes(offset, data.len() as u64);
-        if self.flushes.locked().begin_write() {
-            let write = || self.disk.write_through(offset, data.clone());
-            return self.request(range, write).await;
-        }
         let Some(room) = self.queue.reserve(&range, self.size_bytes()).await else {
             let write = || self.disk.write(offset, data.clone());
-            return self.change(range, write).await;
+            return self.request(range, write).await;
         };
         self.queue.settled(range.clone()).await?;
         // The admission lasts until the write has completed, so a drain waits for it.
@@ -270,7 +251,6 @@ impl Disk for ServedDisk {
             let write = || served.disk.write(offset, data.clone());
             served.complete(admitted, write).await
         });
-        self.flushes.locked().changed();
         Ok(())
     }
 
@@ -290,12 +270,12 @@ impl Disk for ServedDisk {
         may_free: bool,
     ) -> Result<(), DiskError> {
         let write = || self.disk.write_zeroes(offset, length, may_free);
-        self.change(bytes(offset, length), write).await
+        self.request(bytes(offset, length), write).await
     }
 
     async fn discard(&self, offset: u64, length: u64) -> Result<(), DiskError> {
         let discard = || self.disk.discard(offset, length);
-        self.change(bytes(offset, length), discard).await
+        self.request(bytes(offset, length), discard).await
     }
 
     async fn extents(&self, offset: u64, length: u64) -> Result<Vec<Extent>, DiskError> {
@@ -304,16 +284,11 @@ impl Disk for ServedDisk {
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
-        let Some(mark) = self.flushes.locked().begin_flush() else {
-            return self.request(0..0, || self.save_nvram()).await;
-        };
         let flush = || async {
             self.save_nvram().await?;
             self.disk.flush().await
         };
-        self.request(0..u64::MAX, flush).await?;
-        self.flushes.locked().end_flush(mark);
-        Ok(())
+        self.request(0..u64::MAX, flush).await
     }
 
     async fn rekey(&self, token: Token, timeout: Duration) -> Result<(), RekeyError> {

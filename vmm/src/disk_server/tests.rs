@@ -44,45 +44,6 @@ async fn later_requests_wait_for_queued_writes() {
 }
 
 #[tokio::test]
-async fn concurrent_writers_do_not_wait_for_each_others_flushes() {
-    let folder = tempfile::tempdir().unwrap();
-    let (served, disk, _gate) = served(&folder);
-    for number in 0..3 {
-        disk.hold();
-        let mut flush = served.flush();
-        assert!(poll!(&mut flush).is_pending());
-        served.write(number * BLOCK, block(1)).await.unwrap();
-        disk.release();
-        flush.await.unwrap();
-    }
-    served.flush().await.unwrap();
-    disk.hold();
-    let mut write = served.write(0, block(2));
-    assert!(poll!(&mut write).is_pending());
-    assert_eq!(served.flush().now_or_never(), Some(Ok(())));
-    disk.release();
-    write.await.unwrap();
-}
-
-#[tokio::test]
-async fn a_flush_reaches_the_storage_after_each_kind_of_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let (served, disk, _gate) = served(&folder);
-    for change in [
-        served.write(0, block(1)),
-        served.write(1, block(1)),
-        served.write_zeroes(0, BLOCK, true),
-        served.discard(0, BLOCK),
-    ] {
-        served.flush().await.unwrap();
-        change.await.unwrap();
-        disk.hold();
-        assert!(served.flush().now_or_never().is_none());
-        disk.release();
-    }
-}
-
-#[tokio::test]
 async fn drain_includes_acknowledged_writes() {
     let folder = tempfile::tempdir().unwrap();
     let (served, disk, gate) = served(&folder);
@@ -120,7 +81,6 @@ async fn failed_queued_write_fails_a_drain_and_a_write_through() {
         gate,
         nvram: None,
         queue: Arc::default(),
-        flushes: Arc::default(),
     };
     let room = served.queue.reserve(&(0..BLOCK), BLOCK).await.unwrap();
     let failure = async { Err(DiskError::Closed) };
