@@ -71,6 +71,9 @@ use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::state::{ClusterState, Migration, MigrationState};
 use crate::safeguards::{Safeguard, Safeguards};
 
+/// The reason for killing a monitor that has never run.
+pub(crate) const UNSTARTED: &str = "left over from an interrupted start";
+
 /// Returns the node's next actions, grouped by VM.
 pub fn decide(state: &ClusterState, view: &NodeView) -> Vec<Act> {
     decide_under(state, view, Safeguards::ALL, None)

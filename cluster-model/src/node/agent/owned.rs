@@ -235,7 +235,7 @@ impl Owned<'_> {
             ];
         }
         match monitor.phase {
-            MonitorPhase::Ready => vec![kill(monitor, "left over from an interrupted start")],
+            MonitorPhase::Ready => vec![kill(monitor, super::UNSTARTED)],
             // A source that is slow to exit may have sent everything. A release would abort the migration, so the
             // destination decides first, as for a source that is already gone.
             MonitorPhase::Failed if monitor.writes_unanswered && self.is_sending(monitor) => {

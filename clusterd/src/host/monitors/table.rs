@@ -148,39 +148,36 @@ impl Monitors {
 
     /// Stores a monitor's status updates until the stream ends or times out.
     async fn follow(&self, monitor: &Monitor) {
-        let mut client = monitor.client.clone();
-        let asked = tokio::time::timeout(CALL_TIMEOUT, client.watch(wire::WatchRequest {})).await;
-        let Ok(Ok(stream)) = asked else { return };
-        let mut stream = stream.into_inner();
-        while let Ok(Ok(Some(status))) = tokio::time::timeout(WATCH_SILENCE, stream.message()).await
-        {
-            if !self.update_status(status, monitor.nonce()) {
-                return;
+        let (mut client, nonce) = (monitor.client.clone(), monitor.nonce());
+        while let Ok(mut last) = self.get(nonce).map(|it| it.status) {
+            let asked = tokio::time::timeout(CALL_TIMEOUT, client.watch(wire::WatchRequest {}));
+            let Ok(Ok(stream)) = asked.await else { return };
+            let (mut stream, mut is_overtaken) = (stream.into_inner(), false);
+            while !is_overtaken {
+                let status = match tokio::time::timeout(WATCH_SILENCE, stream.message()).await {
+                    Ok(Ok(Some(status))) if is_of_monitor(&status, nonce) => status,
+                    _ => return,
+                };
+                self.inner.table.send_if_modified(|table| {
+                    let has_changed = store_streamed(table, &mut last, status);
+                    is_overtaken = has_changed.is_none();
+                    has_changed.unwrap_or(false)
+                });
             }
         }
     }
 
-    fn update_status(&self, status: wire::MonitorStatus, nonce: u64) -> bool {
-        if status.nonce != nonce {
-            tracing::warn!(
-                vm = status.vm_id,
-                "a different monitor answers on this monitor's socket"
-            );
-            return false;
+    fn update_status(&self, status: wire::MonitorStatus, nonce: u64) {
+        if is_of_monitor(&status, nonce) {
+            (self.inner.table).send_if_modified(|table| store(table, status));
         }
-        self.inner
-            .table
-            .send_if_modified(|table| store(table, status));
-        true
     }
 
     /// Fetches and stores a monitor's status, so that the next decision sees the effect of the last call.
     pub async fn refresh(&self, nonce: u64) {
         let Ok(monitor) = self.get(nonce) else { return };
         match monitor.describe().await {
-            Ok(status) => {
-                self.update_status(status, nonce);
-            }
+            Ok(status) => self.update_status(status, nonce),
             Err(error) => tracing::debug!(%error, "cannot refresh a monitor's status"),
         }
     }
@@ -244,6 +241,33 @@ impl Monitors {
     }
 }
 
+fn is_of_monitor(status: &wire::MonitorStatus, nonce: u64) -> bool {
+    if status.nonce != nonce {
+        tracing::warn!(
+            vm = status.vm_id,
+            "a different monitor answers on this monitor's socket"
+        );
+    }
+    status.nonce == nonce
+}
+
+/// Like [`store`], for a stream that saw `last` in the table. Returns `None` if a refresh has replaced that: the stream's
+/// reports may then be older than the table, so it must be reopened. A final report is never outdated.
+fn store_streamed(
+    table: &mut Table,
+    last: &mut Arc<wire::MonitorStatus>,
+    status: wire::MonitorStatus,
+) -> Option<bool> {
+    let nonce = status.nonce;
+    let is_final = matches!(status.phase(), wire::Phase::Stopped | wire::Phase::Failed);
+    if !Arc::ptr_eq(&table.get(&nonce)?.status, last) && !is_final {
+        return None;
+    }
+    let has_changed = store(table, status);
+    *last = table.get(&nonce)?.status.clone();
+    Some(has_changed)
+}
+
 /// Stores a status, and returns whether to wake the table's watchers. Each of them reads the whole table, so waking them
 /// for every periodic report would cost the square of the number of VMs.
 fn store(table: &mut Table, mut status: wire::MonitorStatus) -> bool {
@@ -300,16 +324,36 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn periodic_reports_cause_no_pass() {
-        let directory = tempfile::tempdir().unwrap();
-        let monitor = |nonce: u64| Monitor {
-            folder: directory.path().into(),
+    fn monitor(nonce: u64) -> Monitor {
+        let folder = Path::new("/nonexistent");
+        Monitor {
+            folder: folder.into(),
             pid: 0,
             status: Arc::new(report(nonce, 1)),
             incoming: None,
-            client: client(directory.path()),
+            client: client(folder),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_late_report_does_not_undo_a_refresh() {
+        use wire::Phase::{Failed, Ready, Running};
+        let status = |phase: wire::Phase| wire::MonitorStatus {
+            phase: phase.into(),
+            ..report(0, 1)
         };
+        let table: &mut Table = &mut Arc::new([(0, monitor(0))].into());
+        let last = &mut table[&0].status.clone();
+        assert_eq!(store_streamed(table, last, status(Ready)), Some(true));
+        assert_eq!(store_streamed(table, last, status(Ready)), Some(false));
+        store(table, status(Running));
+        assert_eq!(store_streamed(table, last, status(Ready)), None);
+        assert_eq!(table[&0].status.phase(), Running);
+        assert_eq!(store_streamed(table, last, status(Failed)), Some(true));
+    }
+
+    #[tokio::test]
+    async fn periodic_reports_cause_no_pass() {
         for count in [10, 100] {
             let mut table: Table = Arc::new((0..count).map(|it| (it, monitor(it))).collect());
             let passes = (0..count).filter(|it| store(&mut table, report(*it, 2)));

@@ -1,7 +1,7 @@
 //! Starts the operations that spawn, re-key, inspect and stop a VM's monitor process.
 
 use crate::ids::{MigrationId, Token};
-use crate::node::agent::{Act, MonitorPhase, MonitorView};
+use crate::node::agent::{Act, MonitorPhase, MonitorView, UNSTARTED};
 use crate::node::flow::op::{Nonce, Op};
 use crate::node::flow::{Flow, FlowContext, OpStart, Remark, STOP_PATIENCE_NS, Step, WaitReason};
 
@@ -32,7 +32,9 @@ impl Flow {
 
     pub(super) fn refresh_if_unstarted(&mut self, nonce: Nonce, seen: &FlowContext) -> OpStart {
         let phase = seen.monitor(nonce).map(|monitor| monitor.phase);
-        if phase != Some(MonitorPhase::Ready) {
+        // A newer status may have arrived since the decision.
+        let seemed_unstarted = matches!(&self.act, Some(Act::Kill { why, .. }) if why == UNSTARTED);
+        if phase != Some(MonitorPhase::Ready) && !seemed_unstarted {
             return OpStart::Done;
         }
         self.ops.push_front(Op::EndIfRunning { nonce });

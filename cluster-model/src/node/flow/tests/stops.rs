@@ -52,6 +52,21 @@ fn timely_stop_logs_no_remark() {
 }
 
 #[test]
+fn a_monitor_that_has_started_since_the_decision_is_not_killed() {
+    let (world, vm, token) = taken_over();
+    let kill = Act::Kill {
+        vm,
+        token,
+        nonce: 77,
+        why: crate::node::agent::UNSTARTED.into(),
+    };
+    let mut bench = Bench::new(&world, S, kill);
+    bench.seen.monitors = vec![monitor(vm, token, MonitorPhase::Running)];
+    assert!(!bench.run(|_, _, _| Answer::Done).failed);
+    assert_eq!(bench.steps, ["refresh"]);
+}
+
+#[test]
 fn late_permit_saves_monitor_from_kill() {
     let (mut world, vm, token) = taken_over();
     let kill = Act::Kill {
