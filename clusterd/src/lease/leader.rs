@@ -36,6 +36,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time, [`Term`] treats a proposal's outcome as unknown.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_nanos(ANSWER_NS);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A smaller cluster has too few heartbeats to share their confirmations.
+const SHARED_ROUND_NODES_MIN: usize = 10;
+/// The longest delay of a grant, which is small beside a lease.
+const SHARED_ROUND_MS_MAX: u32 = 80;
 
 /// The state that a node uses while it is the leader. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -144,6 +148,10 @@ pub async fn answer(
         leader_id: log.leader().map_or(0, |leader| leader.0),
         ..HeartbeatReply::default()
     };
+    let (nodes, heartbeat_ms) = (log.state().nodes.len(), log.state().settings.heartbeat_ms);
+    if let Some(wait) = until_shared_round(nodes, heartbeat_ms, clock.boottime_ns()) {
+        tokio::time::sleep(wait).await;
+    }
     let confirmed_ns = clock.boottime_ns();
     let confirmed = match log.confirm().await {
         Ok(confirmed) => confirmed,
@@ -178,6 +186,14 @@ pub async fn answer(
         Some(Err(refusal)) => refuse(refusal.to_string()),
         None => refuse("this node has since become the leader of a newer term".to_owned()),
     }
+}
+
+/// Returns how long a heartbeat waits for others to share its confirmation. Each confirmation reaches every node, so one
+/// per heartbeat would cost the square of the cluster's size. A lease counts from its heartbeat, so its end does not change.
+fn until_shared_round(nodes: usize, heartbeat_ms: u32, now_ns: u64) -> Option<Duration> {
+    let period_ms = (heartbeat_ms / 5).clamp(1, SHARED_ROUND_MS_MAX);
+    let period_ns = u64::from(period_ms) * 1_000_000;
+    (nodes >= SHARED_ROUND_NODES_MIN).then(|| Duration::from_nanos(period_ns - now_ns % period_ns))
 }
 
 /// Declares silent nodes lost while this node leads. Proposals run concurrently, so a stuck one delays no other.
@@ -287,4 +303,21 @@ async fn declare(log: Log, leader: Leader, clock: Clock, term: u64, loss: Loss) 
     leader.with_term(term, now_ns, |known| {
         known.loss_answered(&loss, outcome, now_ns);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn confirmations_do_not_grow_with_the_cluster() {
+        assert_eq!(super::until_shared_round(3, 400, 1), None);
+        for nodes in [32, 1_000] {
+            let arrivals_ns = (0..400_000_000).step_by(400_000_000 / nodes);
+            let rounds = std::collections::BTreeSet::from_iter(arrivals_ns.map(|now_ns| {
+                let wait = super::until_shared_round(nodes, 400, now_ns).unwrap();
+                assert!(wait.as_millis() <= 80);
+                u128::from(now_ns) + wait.as_nanos()
+            }));
+            assert_eq!(rounds.len(), 5);
+        }
+    }
 }
