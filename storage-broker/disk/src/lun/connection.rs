@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use host_util::lock::MutexExt;
 use tokio::io::{AsyncReadExt, BufReader};
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +51,10 @@ struct Calls {
     pending: HashMap<u64, Pending>,
     /// The last reply, or the start of the first call after a pause.
     progress: Instant,
+    /// The broker's last report that it waits for the storage.
+    wait_reported: Instant,
+    /// Whether only those reports keep the connection open.
+    is_overdue: watch::Sender<bool>,
     /// Whether the timeout is suspended.
     is_patient: bool,
     closed: Option<String>,
@@ -80,6 +84,8 @@ impl Connection {
                 last_id: 0,
                 pending: HashMap::new(),
                 progress: Instant::now(),
+                wait_reported: Instant::now(),
+                is_overdue: watch::Sender::new(false),
                 is_patient: false,
                 closed: None,
                 has_lost_writes: false,
@@ -93,7 +99,7 @@ impl Connection {
         let listener = progress::listener();
         host_util::spawn(async move {
             let why = tokio::select! {
-                Err(error) = receive(input, &calls, &listener) => error.to_string(),
+                Err(error) = receive(input, &calls, &listener, timeout) => error.to_string(),
                 Err(error) = wire::send_frames(output, queue) => error.to_string(),
                 () = silence(&calls, timeout) => format!("no reply for {} s", timeout.as_secs()),
                 () = stop.cancelled() => return,
@@ -192,6 +198,11 @@ impl Connection {
         self.calls.locked().closed.clone().unwrap_or_default()
     }
 
+    /// Shows whether the broker has been waiting for the storage for longer than the timeout.
+    pub(crate) fn watch_overdue(&self) -> watch::Receiver<bool> {
+        self.calls.locked().is_overdue.subscribe()
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.calls.locked().closed.is_none()
     }
@@ -224,6 +235,11 @@ impl Calls {
         }
     }
 
+    fn set_overdue(&self, is_overdue: bool) {
+        self.is_overdue
+            .send_if_modified(|it| std::mem::replace(it, is_overdue) != is_overdue);
+    }
+
     fn close(&mut self, why: &str) {
         let why = || format!("the connection to the volume's storage broker ended: {why}");
         self.closed.get_or_insert_with(why);
@@ -232,7 +248,12 @@ impl Calls {
     }
 }
 
-async fn receive(input: Input, calls: &Mutex<Calls>, listener: &Notify) -> io::Result<()> {
+async fn receive(
+    input: Input,
+    calls: &Mutex<Calls>,
+    listener: &Notify,
+    timeout: Duration,
+) -> io::Result<()> {
     let mut input = BufReader::with_capacity(16 << 10, input);
     loop {
         let frame = wire::read_message::<Reply>(&mut input, REPLY_BYTES_MAX).await?;
@@ -243,11 +264,17 @@ async fn receive(input: Input, calls: &Mutex<Calls>, listener: &Notify) -> io::R
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
+        let mut calls = calls.locked();
         if frame.id == wire::PROGRESS_ID {
+            if frame.message.is_err() {
+                calls.wait_reported = Instant::now();
+                calls.set_overdue(!calls.pending.is_empty() && calls.progress.elapsed() >= timeout);
+                continue;
+            }
             listener.notify_one();
         }
-        let mut calls = calls.locked();
         calls.progress = Instant::now();
+        calls.set_overdue(false);
         if let Some(call) = calls.pending.remove(&(frame.id & SERIAL_MASK)) {
             let filled = call.window.filter(|_| frame.id > SERIAL_MASK);
             let data = filled.map_or(data.freeze(), Bytes::from_owner);
@@ -263,7 +290,7 @@ async fn silence(calls: &Mutex<Calls>, timeout: Duration) {
             if calls.pending.is_empty() || calls.is_patient {
                 Instant::now()
             } else {
-                calls.progress
+                calls.progress.max(calls.wait_reported)
             }
         };
         if since.elapsed() >= timeout {

@@ -28,7 +28,8 @@ pub const LOCAL: u16 = 2;
 /// Like [`LOCAL`], but continues on a Unix socket with [shared buffers](super::buffers). Release 0.3.0 and earlier refuse it.
 pub const UNIX: u16 = 3;
 
-/// The ID of a reply to no request. Like any reply, it restarts the client's timeout.
+/// The ID of a reply to no request. Like any reply, it restarts the client's timeout. A failure with this ID means that the
+/// broker works, and still waits for the storage.
 pub const PROGRESS_ID: u64 = 0;
 
 /// The limit on the data of one read or write.

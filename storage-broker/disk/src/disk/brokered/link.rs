@@ -50,6 +50,8 @@ pub(super) struct LinkState {
     pub(super) replayed: u64,
     /// The connection and its route, or the reason why there is none.
     connection: Result<(Arc<Connection>, Option<Relay>), String>,
+    /// Whether that connection's broker has long been waiting for the storage.
+    is_overdue: bool,
     rekey: Option<RekeyReason>,
     /// Whether a write under `token` was lost with its connection.
     is_in_doubt: bool,
@@ -152,6 +154,9 @@ impl LinkState {
             (None, Err(error), _) => DiskState::Reconnecting {
                 error: error.clone(),
             },
+            (None, Ok(_), [0, 0]) if self.is_overdue => DiskState::Reconnecting {
+                error: "the storage does not respond".into(),
+            },
             (None, Ok(_), [0, 0]) => DiskState::Ready,
             (None, Ok(_), [others, _]) => DiskState::Stalled {
                 reason: self.stall_reason.clone(),
@@ -175,6 +180,7 @@ impl Link {
             is_replaying: false,
             replayed: 0,
             connection: Ok((Arc::new(connection), spec.relay.clone())),
+            is_overdue: false,
             rekey: None,
             is_in_doubt: false,
             stalls: [0, 0],
@@ -314,6 +320,17 @@ impl Link {
         Ok(connection)
     }
 
+    /// Shows a connection's long waits in the disk's state. Never returns.
+    async fn report_waits(&self, connection: &Connection) {
+        let mut overdue = connection.watch_overdue();
+        loop {
+            let is_overdue = *overdue.borrow_and_update();
+            self.change(|state| state.is_overdue = is_overdue);
+            // The connection has the sender.
+            let _ = overdue.changed().await;
+        }
+    }
+
     /// Replaces the connection whenever it ends or the route changes.
     pub(super) async fn keep(self: Arc<Link>, dialer: Dialer, spec: DiskSpec, is_guest: bool) {
         let mut states = self.state.subscribe();
@@ -329,6 +346,7 @@ impl Link {
             if let Ok((connection, _)) = &current {
                 tokio::select! {
                     _ = connection.closed() => {}
+                    () = self.report_waits(connection) => {}
                     () = rerouted => finish_calls(connection).await,
                 }
                 let why = connection.closed().await;
