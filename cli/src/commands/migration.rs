@@ -282,7 +282,12 @@ pub async fn follow(
     );
     let mut last: Option<MigrationView> = None;
     let mut shown = |view: &MigrationView, last: Option<&MigrationView>| {
-        bar.set_prefix(format!("{}  {} → {}", view.vm, view.from, view.to));
+        let route = if view.in_place {
+            format!("storage move on {}", view.from)
+        } else {
+            format!("{} → {}", view.from, view.to)
+        };
+        bar.set_prefix(format!("{}  {route}", view.vm));
         if let Some(disks) = pending_disk_copy(view) {
             bar.set_length(disks.total_bytes);
             bar.set_position(disks.total_bytes.saturating_sub(disks.left_bytes));
@@ -294,7 +299,7 @@ pub async fn follow(
         let changed =
             last.is_none_or(|last| (&last.stage, &last.state) != (&view.stage, &view.state));
         if !interactive && changed && !output::is_brief() {
-            eprintln!("{} {} → {}: {}", view.vm, view.from, view.to, stage(view));
+            eprintln!("{} {route}: {}", view.vm, stage(view));
         }
     };
     let watching = async {

@@ -10,8 +10,8 @@ use crate::scheduling::forecast::{Forecast, Work};
 use crate::scheduling::moves::{GroupMove, isolation_obstacle};
 use crate::scheduling::placement::{applies, on_networks, preflight};
 use crate::{
-    ClusterState, Command, MigrationCause, MigrationId, MigrationOptions, NodeId, Observed,
-    PlacementError, Rejection, Vm, VmId, Why,
+    ClusterState, Command, Disk, MigrationCause, MigrationId, MigrationOptions, NodeId, Observed,
+    PlacementError, Rejection, Vm, VmId, VolumeId, Why,
 };
 
 /// Larger requests are reduced to these limits, with a warning.
@@ -60,7 +60,7 @@ pub struct MigrationPlan {
     pub downtime_max_ms: u32,
     /// Warnings about options that the VM or its nodes do not support.
     pub ignored_options: Vec<String>,
-    /// Warnings about reduced options and added followers.
+    /// Warnings about reduced options, added followers and the effects of a storage move.
     pub adjustments: Vec<String>,
     /// Queues the VM's migration. Propose nothing if this or any follower is rejected.
     pub command: Result<Command, Rejection>,
@@ -89,6 +89,11 @@ pub fn plan_migration(
             to == from && state.level >= IN_PLACE_MOVES && request.monitor.copies_disks;
     }
     let storage = options.storage.as_ref();
+    if let Some((asked, node)) = storage.zip(state.nodes.get(&to)) {
+        let after = state.along(vm, node, storage, MigrationId(0));
+        let copied = vm.disks.iter().filter(|disk| !after.disks.contains(disk));
+        adjustments.extend(storage_warnings(state, vm, copied, asked.volume));
+    }
     let in_place = storage.is_some_and(|storage| storage.in_place);
     let unblocked =
         (vm.pc().is_some() && !in_place).then(|| request.monitor.check_unblocked(vm.id, to));
@@ -155,6 +160,38 @@ pub fn plan_migration(
         command: allowed.map(|()| queue(vm.id, why)),
         followers: followers.into_iter().map(follow).collect(),
     })
+}
+
+/// Warns of linked disks among those that a storage move copies, and of pending disks that it does not bring to `to`.
+pub fn storage_warnings<'d>(
+    state: &ClusterState,
+    vm: &Vm,
+    copied: impl Iterator<Item = &'d Disk>,
+    to: Option<VolumeId>,
+) -> Vec<String> {
+    let label = |disk: &Disk| format!("{}:{}", state.volume_label(disk.volume), disk.path);
+    let mut warnings = Vec::new();
+    for disk in copied {
+        if disk.backing.as_ref().is_some_and(|it| it.linked) {
+            warnings.push(format!(
+                "the linked disk {} becomes a full copy, independent of its image",
+                label(disk)
+            ));
+        }
+    }
+    for disk in vm.reserved_disks().skip(vm.disks.len()) {
+        let volume = state.volumes.get(&disk.volume);
+        if volume
+            .zip(to)
+            .is_some_and(|(it, to)| it.id != to && !it.is_device())
+        {
+            warnings.push(format!(
+                "the pending disk {} is not moved; repeat the move after the VM's next start",
+                label(disk)
+            ));
+        }
+    }
+    warnings
 }
 
 /// Reduces options to their limits, and returns a warning for each change.

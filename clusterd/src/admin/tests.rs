@@ -1,5 +1,6 @@
 //! Tests the admin API against an in-memory backend.
 
+mod disk_changes;
 mod pipeline;
 mod wording;
 

@@ -14,6 +14,7 @@ pub(super) mod printable;
 pub(super) mod revision;
 pub(super) mod san;
 pub(super) mod scheduling_policy;
+mod snapshot_deletions;
 pub(super) mod snapshots;
 pub(super) mod spec;
 pub(super) mod test_guest;

@@ -10,7 +10,8 @@ use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::{
-    ClusterState, Definition, Device, Disk, HotplugStep, LEFTOVERS_MAX, OwnershipCause, Vm,
+    Bus, ClusterState, Definition, Device, Disk, DiskSpec, HotplugStep, LEFTOVERS_MAX,
+    OwnershipCause, Vm, VmSpec,
 };
 use crate::text::text;
 
@@ -71,6 +72,35 @@ impl Vm {
 }
 
 impl ClusterState {
+    /// Orders a request's disks so that those that wait for the next start follow those that are hot-plugged, whose
+    /// numbers would otherwise change then. The first disk and all slots stay as requested.
+    pub fn in_hotplug_order(
+        &self,
+        vm: &Vm,
+        spec: &VmSpec,
+        mut disks: Vec<DiskSpec>,
+    ) -> Vec<DiskSpec> {
+        let next = LogIndex(self.applied.0 + 1);
+        let Ok(changed) = self.redefinition(next, vm.id, &vm.name, (spec, &disks)) else {
+            return disks;
+        };
+        let plugged = self.device_changes(&changed).new_disks;
+        if plugged.is_empty() {
+            return disks;
+        }
+        // The definition has the NVRAM last.
+        disks.sort_by_key(|disk| disk.bus == Bus::Nvram);
+        let mut pairs: Vec<_> = disks.into_iter().zip(changed.wanted().disks).collect();
+        pairs[1..].sort_by_key(|(_, disk)| {
+            disk.bus == Bus::Nvram || vm.disks.iter().chain(&plugged).all(|it| it.id != disk.id)
+        });
+        let with_slot = |(asked, disk): (DiskSpec, Disk)| DiskSpec {
+            slot: disk.slot,
+            ..asked
+        };
+        pairs.into_iter().map(with_slot).collect()
+    }
+
     pub(super) fn hotplug(
         &mut self,
         entry: &mut Entry<'_>,

@@ -255,6 +255,13 @@ impl OperationsService {
             desired: desired(request.start),
         };
         principal.may_use(&state, &definition_of(existing, &target))?;
+        let state = match existing {
+            Some(vm) => {
+                let asked = (&target.spec, target.disks.as_slice());
+                self.admin.state_for_redefinition((&state, vm), asked).await
+            }
+            None => state.clone(),
+        };
         let freed = self
             .admin
             .free_names(&change, &definition_of(existing, &target), true)

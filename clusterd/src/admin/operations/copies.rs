@@ -1,5 +1,6 @@
 //! Starts clones, imports, moves of stopped VMs, and shutdowns.
 
+use cluster_model::migration::request::storage_warnings;
 use cluster_model::operations::{NewVm, OperationCommand, Task};
 use cluster_model::storage::space::Demand;
 use cluster_model::{ClusterState, Command, Desired, Envelope, LogIndex, Name, RequestId};
@@ -186,10 +187,13 @@ impl OperationsService {
         );
         let vm = vm_named(principal, &state, &request.vm)?;
         self.admin.check_movable(&state, vm).await?;
-        let task = Task::MoveDisks {
-            vm: vm.id,
-            to: volume_named(&state, &request.volume)?.id,
-        };
+        let to = volume_named(&state, &request.volume)?.id;
+        // A linked disk is copied even if it is already on that volume.
+        let warnings = storage_warnings(&state, vm, vm.disks.iter().filter(|it| it.made), Some(to));
+        if !warnings.is_empty() {
+            principal.warning.get_or_init(|| warnings.join("; "));
+        }
+        let task = Task::MoveDisks { vm: vm.id, to };
         if request.dry_run {
             return self.try_start(task).map(|()| OperationView::default());
         }

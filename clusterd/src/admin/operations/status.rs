@@ -194,7 +194,10 @@ pub(super) fn view(state: &ClusterState, operation: &Operation) -> OperationView
     view
 }
 
-fn migration_view(state: &ClusterState, migration: &Migration) -> OperationView {
+pub(in crate::admin) fn migration_view(
+    state: &ClusterState,
+    migration: &Migration,
+) -> OperationView {
     let [vm, from, to] = state.migration_labels(migration);
     let (word, error, error_code) = match &migration.state {
         _ if state.remotes.imports.contains_key(&migration.id) => ("running", "", ""),
@@ -206,11 +209,16 @@ fn migration_view(state: &ClusterState, migration: &Migration) -> OperationView 
         }
         MigrationState::Aborted { reason, .. } => ("failed", reason.as_str(), "E-MIGRATION"),
     };
+    let volume = migration.options.storage.as_ref().and_then(|it| it.volume);
+    let description = match volume.filter(|_| migration.from == migration.to) {
+        Some(volume) => format!("move the disks of {vm} to {}", state.volume_label(volume)),
+        None => format!("migrate {vm} from {from} to {to}"),
+    };
     OperationView {
         id: migration.id.to_string(),
         kind: "migration".into(),
         state: word.into(),
-        description: format!("migrate {vm} from {from} to {to}"),
+        description,
         actor: migration.actor.clone(),
         node: if migration.is_open() {
             from

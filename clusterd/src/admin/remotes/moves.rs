@@ -168,6 +168,8 @@ impl RemotesService {
             reply.migration = self.admin.migration_view(id).await;
             return Ok(reply);
         }
+        let id = vm_named(principal, &*self.admin.cluster_state()?, &asked_for.name)?.id;
+        self.admin.await_snapshot_deletions(id).await;
         let state = self.admin.cluster_state()?;
         let vm = vm_named(principal, &state, &asked_for.name)?;
         let mut target = target(&state, &request.remote, request.mapping)?;

@@ -70,8 +70,12 @@ impl AdminService {
             spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
         }
         let (mut spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
+        let state = self
+            .state_for_redefinition((&state, vm), (&spec, &disks))
+            .await;
         self.adapt_to_monitor((&state, vm), &mut spec, &disks)
             .await?;
+        let disks = state.in_hotplug_order(vm, &spec, disks);
         let command = Command::DefineVm {
             vm: vm.id,
             expects,

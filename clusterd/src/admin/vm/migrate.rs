@@ -30,6 +30,10 @@ impl AdminService {
                 ..VmMigrateReply::default()
             });
         }
+        if request.with_storage || !request.to_volume.is_empty() {
+            let vm = vm_named(principal, &*self.cluster_state()?, &request.name)?.id;
+            self.await_snapshot_deletions(vm).await;
+        }
         let state = self.cluster_state()?;
         let vm = vm_named(principal, &state, &request.name)?.clone();
         let from = vm

@@ -258,3 +258,32 @@ fn nic_is_replaced_but_boot_disk_is_not() {
     scene.define(vec![disk("b")], &[("br1", 3), ("br0", 2)]);
     assert_eq!(scene.next(), None);
 }
+
+#[test]
+fn hot_plugged_disk_keeps_its_number_at_the_next_start() {
+    let waiting = DiskSpec {
+        source: DiskSource::Image("/images/b.raw".into()),
+        ..disk("b")
+    };
+    for was_pending in [false, true] {
+        let mut scene = Scene::new(HardwareRevision::V4);
+        if was_pending {
+            scene.define(vec![disk("a"), waiting.clone()], &[]);
+        }
+        let known = scene.world.vm(scene.vm);
+        let asked = vec![disk("a"), waiting.clone(), disk("c")];
+        let ordered = scene
+            .world
+            .state
+            .in_hotplug_order(known, &known.spec, asked);
+        scene.define(ordered, &[]);
+        scene.settle();
+        assert_eq!(scene.paths(), ["a.raw", "c.raw"]);
+        let next = scene.world.vm(scene.vm).wanted().disks;
+        let next: Vec<_> = next.iter().map(|it| (it.path.as_str(), it.slot)).collect();
+        assert_eq!(
+            next,
+            [("a.raw", Some(0)), ("c.raw", Some(2)), ("b.raw", Some(1))]
+        );
+    }
+}
