@@ -334,6 +334,9 @@ pub(crate) const FAILED_HOSTS: u32 = 5;
 /// Nodes limit their own starting monitors, so a failover places all of its VMs at once.
 pub(crate) const START_QUEUES: u32 = 5;
 
+/// The log records the nodes that serve each volume, and Baton's `noout` flags in Ceph.
+pub(crate) const VOLUME_SERVERS: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

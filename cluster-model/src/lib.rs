@@ -13,6 +13,7 @@
 //! | [`ids`] | Names, IDs and fencing tokens |
 //! | [`safeguards`] | Safety checks that the simulation disables one at a time |
 //! | [`replicated`] | Records, commands, and everything that `apply` calls |
+//! | [`ceph`] | Questions to Ceph, its answers, and the nodes that carry its daemons |
 //! | [`ownership`] | Node and storage leases, isolation, settle times and watchdogs |
 //! | [`scheduling`] | Placement, failover, drains and load balancing |
 //! | [`storage`] | Owners of shared files; hosts of shared LUNs; recovery from failed storage paths; upkeep of the trash |
@@ -28,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod ceph;
 pub mod cluster;
 mod compat;
 mod feature_levels;

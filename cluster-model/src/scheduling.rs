@@ -3,7 +3,7 @@
 //! | Layer | Modules |
 //! |---|---|
 //! | What a VM needs | [`requirements`], [`cpu`], [`qemu`], [`address_layout`], [`memory`], [`rules`], [`health`] |
-//! | What the cluster has | [`observed`], [`demand`], [`history`], [`fleet`] |
+//! | What the cluster has | [`observed`], [`demand`], [`history`], [`osd_memory`], [`redundancy`], [`fleet`] |
 //! | Planning | [`placement`] checks and ranks nodes for one VM; `search` packs many; `planner` adds priorities and makes room; `reserve` tracks failure tolerance |
 //! | Uses | [`failover`], [`admission`], [`capacity`], [`drain`], [`failback`], `shutdown`, `repair`, [`ladder`], [`balance`] |
 //! | Control | [`controller`], [`backoff`], `damper`, `fairness`, [`decision`] |
@@ -29,8 +29,10 @@ pub mod ladder;
 pub mod machine_types;
 pub mod moves;
 pub mod observed;
+pub mod osd_memory;
 pub mod placement;
 mod planner;
+pub mod redundancy;
 mod repair;
 mod reserve;
 pub mod rules;

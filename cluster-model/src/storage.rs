@@ -1,8 +1,10 @@
 //! Snapshots, storage migration, the owners of shared files, shared LUNs, and recovery from failed storage paths.
 
 pub mod lun;
+pub mod noout;
 pub mod owner;
 pub mod paths;
+pub mod power_off;
 pub mod records;
 mod snapshot_history;
 pub mod space;

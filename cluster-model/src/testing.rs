@@ -1,5 +1,7 @@
 //! Provides a small test cluster that is built only from commands, like a real one.
 
+pub(crate) mod ceph_site;
+
 use std::collections::BTreeSet;
 
 use crate::ids::{
@@ -372,6 +374,20 @@ impl World {
 
     pub(crate) fn vm(&self, vm: VmId) -> &Vm {
         &self.state.vms[&vm]
+    }
+
+    pub(crate) fn add_rbd_volume(&mut self, label: &str) -> VolumeId {
+        self.done(Command::AddVolume {
+            name: name(label),
+            url: format!("rbd:{label}"),
+            uuid: label.into(),
+            fence: FenceClass::RbdBlocklist,
+            settle_ms: 0,
+            size_bytes: 1 << 40,
+            nodes: BTreeSet::new(),
+            tls_ca: None,
+        });
+        self.state.volume_named(&name(label)).unwrap().id
     }
 
     pub(crate) fn token(&self, vm: VmId) -> Token {

@@ -367,6 +367,12 @@ fn volume(
     let reach = "check the server's address, the firewall, and that the export allows this host";
     match probe {
         Err(why) => Finding::failed(name, format!("{url}: {why}"), reach),
+        // The broker names this package whenever Ceph's libraries are missing or too old.
+        Ok(probe) if probe.error.contains("librbd1") => Finding::failed(
+            name,
+            format!("{url}: {}", probe.error),
+            "install librados2 and librbd1 of the Ceph cluster's release on this host",
+        ),
         Ok(probe) if !probe.reachable => Finding::failed(
             name,
             format!("{url} is unreachable: {}", probe.error),

@@ -3,9 +3,11 @@
 //! A controller keeps only timers between passes, and acts only through the Raft log. Its request IDs name the decision
 //! and the entry that it was based on, so the same decision by two would-be leaders is applied once.
 
+pub(crate) mod ceph_reports;
 mod fences;
 mod fencing;
 mod membership;
+mod noout;
 mod optimizer;
 mod planners;
 mod proposals;
@@ -13,6 +15,7 @@ mod proposals;
 pub use fences::run as fences;
 pub use fencing::run as fencing;
 pub use membership::run as membership;
+pub(crate) use noout::run as noout;
 pub use optimizer::run as optimizer;
 pub use planners::run as planners;
 

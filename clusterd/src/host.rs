@@ -5,6 +5,7 @@
 //!  monitor_config      builds a monitor's configuration
 //!  confine, cgroups    restrict a monitor's privileges and resources
 //!  networks            this host's addresses on the migration networks
+//!  names               the name and addresses under which Ceph may know this host
 //!  uplinks             whether the uplinks of the VMs' bridges are up
 //!  tap_repair          attaches taps that have lost their bridge
 //!  port_security       filters the guests' frames with nftables
@@ -54,6 +55,7 @@ pub(crate) mod luns;
 pub(crate) mod migration_ports;
 pub mod monitor_config;
 pub mod monitors;
+pub(crate) mod names;
 pub mod networks;
 pub(crate) mod port_security;
 pub mod pressure;

@@ -8,8 +8,10 @@
 //! `baton-host.service` runs this before the network and storage stop, and again after the next boot. Each step is
 //! recorded in the data directory before it is taken. On a learner, the daemon proposes the changes as the node's own.
 //! During a cluster shutdown, every host waits for the cluster to stop the VMs, and then acts as for `stay`.
+//! Finally, a host that serves storage waits until the other hosts' guests can do without it.
 
 mod record;
+mod storage;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -128,12 +130,15 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
     let Some(stop) = stop else {
         return Ok("this host is not shutting down; its VMs are unaffected".into());
     };
-    let policy = if follow_cluster_shutdown(config).await {
+    let is_shut_down = follow_cluster_shutdown(config).await;
+    let policy = if is_shut_down {
         OnHostStop::Stay
     } else {
         config.on_host_stop
     };
     let Some(moves) = moves(policy, stop) else {
+        // A drain would migrate the VMs.
+        storage::wait(config, false).await;
         return Ok("other nodes will restart this host's VMs after it stops".into());
     };
     let result = evacuate(config, moves).await;
@@ -143,6 +148,7 @@ pub async fn before(config: &Config, stop: Option<Stop>) -> Result<String, HostS
         let stopped = shut_down_guests(&config.data_dir, timeout_s, FLUSH_TIMEOUT).await;
         eprintln!("VMs shut down without the cluster: {}", stopped.len());
     }
+    storage::wait(config, !moves && !is_shut_down && result.is_ok()).await;
     result
 }
 

@@ -7,6 +7,7 @@
 //! ```text
 //!  heartbeat       the node registers, renews its lease and passes each renewal to its monitors
 //!  announcement    a node that has moved tells its peers, so that it can register
+//!  ceph_store      the latest reports from Ceph, which the leader keeps
 //!  cpu_histories   the long-term CPU statistics of this node's VMs
 //!  deadlines       extends the monitors' deadlines, and shortens them after a planned absence
 //!  disarm          lets the VMs run without renewals while failover is disarmed
@@ -23,6 +24,7 @@
 //! ```
 
 pub(crate) mod announcement;
+pub(crate) mod ceph_store;
 pub(crate) mod cpu_histories;
 mod deadlines;
 pub mod disarm;

@@ -1,5 +1,6 @@
 //! The resources and handles that the tasks and APIs of a running node share.
 
+mod ceph;
 pub(crate) mod deferred_service;
 mod handle;
 mod measurements;

@@ -109,10 +109,8 @@ async fn scrape(State(exporter): State<Arc<Exporter>>) -> Response {
     }
     let rendering = host_util::spawn_blocking(move || {
         let soft = latest.as_ref().and_then(|it| it.soft.as_ref());
-        let mut page = measure(&exporter.node, soft);
-        if let Some(observed) = latest.as_ref().and_then(|it| it.observed.as_ref()) {
-            cluster::impairments(&mut page, &exporter.node.state(), observed);
-        }
+        let health = latest.as_ref().and_then(|it| it.observed.as_ref());
+        let page = measure(&exporter.node, soft, health);
         page.to_string() + &exporter.recorder.render()
     });
     match rendering.await {
@@ -122,7 +120,7 @@ async fn scrape(State(exporter): State<Arc<Exporter>>) -> Response {
 }
 
 /// `soft` is `None` without a quorum.
-fn measure(node: &NodeHandle, soft: Option<&SoftState>) -> Page {
+fn measure(node: &NodeHandle, soft: Option<&SoftState>, health: Option<&Observed>) -> Page {
     let mut page = Page::default();
     let (member, quorum) = (node.member(), soft.is_some());
     page.set(catalogue::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
@@ -137,7 +135,7 @@ fn measure(node: &NodeHandle, soft: Option<&SoftState>) -> Page {
     let state = member.state();
     local::measure(&mut page, &member, &state, quorum);
     match soft {
-        Some(soft) => cluster::confirmed(&mut page, &state, soft, node.clock().wall_ms()),
+        Some(soft) => cluster::confirmed(&mut page, &state, soft, health, node.clock().wall_ms()),
         None => cluster::unconfirmed(&mut page),
     }
     page

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_model::access::Sha256;
+use cluster_model::ceph::CephRequest;
 use cluster_model::{ClusterState, Envelope, MigrationId, NodeId, VmId, VolumeId};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{
@@ -13,9 +14,9 @@ use proto::peer::{
     JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply, LetThroughRequest,
     LinkTestReply, LinkTestRequest, LogEndReply, LogEndRequest, ObservedReply, ObservedRequest,
     PingReply, PingRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
-    ProposeRequest, ReadIndexReply, ReadIndexRequest, RenewReply, RenewRequest, ShareLoadReply,
-    ShareLoadRequest, SourceProgressReply, SourceProgressRequest, StorageHeartbeatReply,
-    StorageHeartbeatRequest,
+    ProposeRequest, ReadIndexReply, ReadIndexRequest, RelayCephReply, RelayCephRequest, RenewReply,
+    RenewRequest, ShareLoadReply, ShareLoadRequest, SourceProgressReply, SourceProgressRequest,
+    StorageHeartbeatReply, StorageHeartbeatRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -102,6 +103,7 @@ crate::grpc_methods::unary_service! {
     share_load(ShareLoadRequest) -> ShareLoadReply;
     link_test(LinkTestRequest) -> LinkTestReply;
     storage_heartbeat(StorageHeartbeatRequest) -> StorageHeartbeatReply;
+    relay_ceph(RelayCephRequest) -> RelayCephReply;
     observed(ObservedRequest) -> ObservedReply;
 }
 
@@ -366,6 +368,33 @@ impl PeerService {
         }))
     }
 
+    async fn relay_ceph(
+        &self,
+        request: Request<RelayCephRequest>,
+    ) -> Result<Response<RelayCephReply>, Status> {
+        let member = self.member()?;
+        let state = member.state();
+        let asked: CephRequest = cluster_model::json::decode(&request.get_ref().request)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let from = match caller(&request)?.shown {
+            Credential::Node(identity) => state.nodes.get(&identity.node),
+            _ => None,
+        };
+        let only_reads = matches!(asked, CephRequest::Report | CephRequest::MayStop { .. });
+        if !from.is_some_and(|it| only_reads || it.role.may_lead()) {
+            return Err(Status::permission_denied(
+                "the caller may not send that request to Ceph",
+            ));
+        }
+        let volume = (state.volumes.get(&VolumeId(request.get_ref().volume)))
+            .filter(|it| accounts::for_node(&state, member.me.node, it.id).is_some())
+            .ok_or_else(|| Status::not_found("this node does not use that volume"))?;
+        let answer = member.host.broker.ask_ceph(&volume.url, &asked).await;
+        let answer = cluster_model::json::encode(&answer)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(RelayCephReply { answer }))
+    }
+
     async fn observed(
         &self,
         request: Request<ObservedRequest>,
@@ -375,7 +404,11 @@ impl PeerService {
         let reply = if leadership.is_me {
             let (request, clock) = (request.into_inner(), &member.host.clock);
             let observed = if request.for_plans {
-                serde_json::to_vec(&member.leader.observed(&member.state(), clock, true))
+                serde_json::to_vec(&member.leader.observed(
+                    &member.state(),
+                    clock,
+                    !request.filtered,
+                ))
             } else {
                 let vms = request
                     .filtered

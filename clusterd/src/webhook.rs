@@ -119,9 +119,14 @@ pub(crate) async fn observe(
     };
     // Without the nodes' reports, some alerts would wrongly appear to have ended.
     let complete = soft.filter(|soft| soft.unknown.is_none());
+    let observed = if complete.is_some() {
+        backend.storage_observations().await
+    } else {
+        None
+    };
     let (state, now_ms) = (member.state(), member.host.clock.wall_ms());
-    let active = complete.map(|soft| {
-        let mut active = alerts::by_kind(&state, &soft);
+    let active = complete.zip(observed).map(|(soft, observed)| {
+        let mut active = alerts::by_kind(&state, &soft, &observed);
         active.insert(alerts::VM_INTERRUPTED, restarts::recent(&state, now_ms));
         active
     });

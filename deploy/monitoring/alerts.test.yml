@@ -360,6 +360,23 @@ tests:
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonstoragepathlost
       - { alertname: BatonStoragePathLost, eval_time: 15m }
 
+  - name: BatonCephFailure
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="ceph-failure"}', values: 0x2 1x5 0x5 }
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="ceph-warning"}', values: 1x20 }
+    alert_rule_test:
+      - { alertname: BatonCephFailure, eval_time: 4m }
+      - alertname: BatonCephFailure
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: baton, kind: ceph-failure }
+            exp_annotations:
+              summary: Ceph has lost a daemon, reports an error or does not answer
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batoncephfailure
+      - { alertname: BatonCephFailure, eval_time: 9m }
+      - { alertname: BatonNeedsAttention, eval_time: 20m }
+
   - name: BatonVolumeAlmostFull
     interval: 1m
     input_series:

@@ -139,7 +139,7 @@ groups:
 
       - alert: BatonNeedsAttention
         expr: |
-          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|cluster-shutdown|node-maintenance|kvm-missing|vhost-net-missing|lun-rescan-needed|image-damaged|cpu-baseline|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|scheduled-snapshot-failed|backup-prune-failed|backup-verify-failed|operation-failing|table-full|token-ends"}) > 0
+          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|cluster-shutdown|node-maintenance|kvm-missing|vhost-net-missing|lun-rescan-needed|image-damaged|cpu-baseline|ceph-warning|ceph-redundancy|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|scheduled-snapshot-failed|backup-prune-failed|backup-verify-failed|operation-failing|table-full|token-ends"}) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -191,6 +191,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach volume {{ $labels.volume }}"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonstoragepathlost
+
+      - alert: BatonCephFailure
+        expr: max by (job, kind) (clusterd_alerts{kind=~"ceph-failure"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Ceph has lost a daemon, reports an error or does not answer"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batoncephfailure
 
       - alert: BatonVolumeAlmostFull
         expr: min by (job, volume) (clusterd_volume_free_bytes / clusterd_volume_size_bytes) < 0.1

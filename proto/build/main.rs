@@ -239,6 +239,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".baton.admin.v1.ClusterStatusReply.silences",
         "#[serde(default)]",
     );
+    for field in [
+        "HaSimulateReply.storage_problem",
+        "HaStatusReply.osd_reserve_mib",
+        "NodeView.storage",
+        "VolumeView.served_by",
+        "VolumeView.key_limits",
+    ] {
+        config = config.field_attribute(format!(".baton.admin.v1.{field}"), "#[serde(default)]");
+    }
     // The JSON of earlier releases lacks some of their fields.
     for message in [
         "Alert",

@@ -7,11 +7,13 @@
 //! | `slot` | Locks one disk, and evicts its former holder |
 //! | `client` | Answers the requests of one connection |
 //! | `certify` | Tests whether the server evicts sessions |
+//! | `inquiries` | Passes questions to a pool's Ceph cluster |
 //! | `volume` | Probes and adopts the volume |
 
 mod certify;
 mod client;
 mod error;
+mod inquiries;
 mod pool;
 mod slot;
 mod volume;
@@ -24,6 +26,7 @@ use std::time::{Duration, Instant};
 use cluster_model::storage::lun::LunFileId;
 use host_util::lock::MutexExt;
 use proto::broker::{Account, account::Secret};
+use rbd_store::{Inquirer, RbdConfig};
 use session_store::{Storage, StoreError};
 use smb_store::{SmbConfig, SmbSecret};
 use storage_disk::lun::channel::Channel;
@@ -31,6 +34,7 @@ use storage_disk::volume::SessionUrl;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::inquiries::Inquirers;
 pub(crate) use self::pool::Policy;
 use self::pool::Pool;
 use self::slot::Slot;
@@ -53,6 +57,7 @@ pub(crate) struct SessionServer {
     url: SessionUrl,
     origin: Origin,
     account: Mutex<Option<Account>>,
+    inquirers: Mutex<Inquirers>,
     shared: Arc<Shared>,
     last_client: Mutex<Instant>,
     /// A pool's last known capacity, and its time.
@@ -86,6 +91,7 @@ impl SessionServer {
             url,
             origin,
             account: Mutex::default(),
+            inquirers: Mutex::default(),
             shared: Arc::new(Shared {
                 pool,
                 slots: Mutex::default(),
@@ -103,6 +109,8 @@ impl SessionServer {
         if before.as_ref() == Some(account) {
             return;
         }
+        let config = rbd_config(&self.url, account, &self.origin);
+        *self.inquirers.locked() = Inquirers::new(config.and_then(Inquirer::new).ok());
         let storage = open(&self.url, account, &self.origin);
         self.shared.pool.replace(storage);
         let slots = self.shared.slots.locked();
@@ -114,6 +122,7 @@ impl SessionServer {
     /// Stops signing in until the next account is set. Established sessions continue.
     pub(crate) fn forget_account(&self) {
         *self.account.locked() = None;
+        *self.inquirers.locked() = Inquirers::default();
         self.shared.pool.forget_storage();
     }
 
@@ -132,7 +141,9 @@ impl SessionServer {
         channel: Channel,
     ) -> impl Future<Output = std::io::Result<()>> + use<> {
         *self.last_client.locked() = Instant::now();
-        client::serve(self.shared.clone(), channel)
+        // librados repeats a request until Ceph answers. An SMB session ends instead.
+        let outlasts_outages = matches!(self.url, SessionUrl::Rbd(_));
+        client::serve(self.shared.clone(), channel, outlasts_outages)
     }
 }
 
@@ -170,16 +181,24 @@ fn open(
     match (url, account.secret.clone()) {
         (SessionUrl::Smb(url), Some(Secret::Password(text))) => smb(url, SmbSecret::Password(text)),
         (SessionUrl::Smb(url), Some(Secret::Keytab(data))) => smb(url, SmbSecret::Keytab(data)),
-        (SessionUrl::Rbd(url), Some(Secret::CephKey(key))) => {
-            rbd_store::open(rbd_store::RbdConfig {
-                pool: url.pool.clone(),
-                namespace: url.namespace.clone(),
-                monitors: url.monitors.clone(),
-                user,
-                key,
-                host_id: origin.host_id.clone(),
-            })
-        }
+        _ => rbd_store::open(rbd_config(url, account, origin)?),
+    }
+}
+
+fn rbd_config(
+    url: &SessionUrl,
+    account: &Account,
+    origin: &Origin,
+) -> Result<RbdConfig, StoreError> {
+    match (url, account.secret.clone()) {
+        (SessionUrl::Rbd(url), Some(Secret::CephKey(key))) => Ok(RbdConfig {
+            pool: url.pool.clone(),
+            namespace: url.namespace.clone(),
+            monitors: url.monitors.clone(),
+            user: account.user.clone(),
+            key,
+            host_id: origin.host_id.clone(),
+        }),
         _ => Err(StoreError::Invalid(
             "the credentials do not suit this kind of volume".into(),
         )),

@@ -41,6 +41,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/host/relays.rs",  // configures relays in the broker and machine files
     "clusterd/src/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
     "clusterd/src/host_stop.rs",    // a client of its own daemon
+    "clusterd/src/host_stop/storage.rs",
     "clusterd/src/join.rs",
     "clusterd/src/lease/announcement.rs", // calls the peers of a node that has moved
     "clusterd/src/lease/heartbeat.rs",
@@ -51,6 +52,7 @@ const EDGES: &[&str] = &[
     "clusterd/src/lease/storage.rs",   // lists the running monitors
     "clusterd/src/load/link_test.rs",  // sends test data to another node
     "clusterd/src/load/sharing.rs",    // exchanges CPU histories with the leader
+    "clusterd/src/member/ceph.rs",     // asks Ceph through other nodes
     "clusterd/src/member/handle.rs",   // asks the leader for what nodes report
     "clusterd/src/node/networks/probes.rs", // pings the other nodes
     "clusterd/src/node/predecessor.rs", // asks the broker for a volume's former cluster

@@ -23,7 +23,7 @@ pub enum Command {
     Status,
     /// Show what the loss of nodes would do. Changes nothing.
     ///
-    /// The exit code is 5 if the quorum would be lost or a VM would not restart.
+    /// The exit code is 5 if the quorum or storage would be lost, or a VM would not restart.
     #[command(after_help = "\
 Examples:
   clusterctl ha simulate --lose n2,n3
@@ -184,6 +184,12 @@ pub(super) fn status_text(status: &HaStatusReply) -> String {
     if status.admission_nodes > 1 || status.admission_domain {
         lines.push(("", verdict(&reserve, &status.reserve_why_not)));
     }
+    if !status.osd_reserve_mib.is_empty() {
+        let nodes =
+            (status.osd_reserve_mib.iter()).map(|(node, mib)| format!("{mib} MiB on {node}"));
+        let nodes = Vec::from_iter(nodes).join(", ");
+        lines.push(("Ceph OSDs", format!("reserved memory: {nodes}")));
+    }
     lines.push((
         "No quorum",
         match (status.storage_leases, status.pausing.len()) {
@@ -253,6 +259,9 @@ pub(super) fn print_simulation(c: &Context, reply: &HaSimulateReply) -> Result<E
             "! {}; the plan below applies only once there is a quorum",
             reply.quorum_lost
         ));
+    }
+    if !reply.storage_problem.is_empty() {
+        lines.push(format!("! {}", reply.storage_problem));
     }
     if !reply.vms.is_empty() {
         let row = |vm: &VmOutcome| {

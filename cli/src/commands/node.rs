@@ -9,6 +9,7 @@ mod join_tokens;
 mod labels;
 mod maintain;
 pub(crate) mod rename;
+mod storage_wait;
 
 use std::process::ExitCode;
 
@@ -66,7 +67,7 @@ Examples:
     Remove {
         /// The node's name.
         name: String,
-        /// Remove the node even if stopped VMs have disks that only this node can access.
+        /// Remove the node even if stopped VMs have disks that only this node can access, or storage needs its host.
         #[arg(long)]
         force: bool,
     },
@@ -283,6 +284,10 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
             "link         {address} ({network}): {state}{active}"
         ))?;
     }
+    for server in &node.storage {
+        let volume = super::volume::show::with_daemons(&server.volume, server);
+        output::text(format!("serves       {}", user_text::escape::line(&volume)))?;
+    }
     if !node.labels.is_empty() {
         output::text(format!("labels       {}", labels_text(&node.labels)))?;
     }
@@ -291,6 +296,13 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
     }
     if drain.state() != DrainState::NotDraining {
         output::text(drain_text::drain_line(&drain))?;
+        let storage = drain.storage.unwrap_or_default();
+        if !storage.recovery.is_empty() {
+            output::text(format!("recovery     {}", storage.recovery))?;
+        }
+        for warning in storage.warnings {
+            output::text(format!("! {warning}"))?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -131,6 +131,16 @@ Examples:
     },
 }
 
+// The further options of `volume add`.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct AddOptions {
+    /// Comma-separated nodes whose hosts serve the volume; not for RBD.
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    served_by: Vec<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
 /// All files on a volume.
 pub(super) async fn files(
     connection: &mut Connection,
@@ -189,6 +199,9 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     for line in view.report.lines() {
         output::text(format!("  {line}"))?;
     }
+    for (label, value) in show::storage_facts(view) {
+        output::text(format!("  {label}: {}", user_text::escape::line(&value)))?;
+    }
     if view.fence_class == "none" {
         output::text(
             "  This volume cannot fence a lost node. Its VMs fail over only once that node is known to be off.",
@@ -198,12 +211,12 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
 }
 
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    run_with(c, (command, CredentialArgs::default())).await
+    run_with(c, (command, AddOptions::default())).await
 }
 
 pub(crate) async fn run_with(
     c: &Context,
-    (command, credentials): (Command, CredentialArgs),
+    (command, options): (Command, AddOptions),
 ) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
@@ -219,7 +232,8 @@ pub(crate) async fn run_with(
             let request = VolumeAddRequest {
                 change: c.change(),
                 name,
-                credentials: credentials.read(&url)?,
+                credentials: options.credentials.read(&url)?,
+                served_by: options.served_by.clone(),
                 url,
                 nodes,
                 dry_run: false,
@@ -234,6 +248,11 @@ pub(crate) async fn run_with(
                     connection.remotes.volume_add_shared(request).await?
                 }
             };
+            if !options.served_by.is_empty() && view.get_ref().served_by.is_empty() {
+                eprintln!(
+                    "warning: this node's release ignores --served-by; upgrade it, and use `volume set`"
+                );
+            }
             print_fence(c, &view.into_inner())?;
         }
         Command::Share { name, with } => {

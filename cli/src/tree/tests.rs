@@ -104,7 +104,14 @@ fn boolean_settings_take_true_or_false() {
     for (path, name, option) in &options {
         let is_setting = options.iter().any(|it| it.1 == *name && is_boolean(&it.2));
         assert_eq!(is_boolean(option), is_setting, "{path} --{name}");
-        let skips = ["no-nic", "no-start", "no-tags", "no-wait"].contains(&name.as_str());
+        let skips = [
+            "no-nic",
+            "no-recovery-wait",
+            "no-start",
+            "no-tags",
+            "no-wait",
+        ]
+        .contains(&name.as_str());
         assert!(skips || !name.starts_with("no-"), "{path} --{name}");
         assert!(!["enable", "disable"].contains(&name.as_str()), "{path}");
     }

@@ -547,8 +547,13 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::AddVolume { .. } => Some(Call::VolumeAdd),
         Command::RelocateVolume { .. } | Command::SetAccount { .. } => Some(Call::VolumeSet),
         Command::Volume { change, .. } => match change {
-            VolumeChange::SetNodes { .. } => Some(Call::VolumeSet),
-            VolumeChange::ImageChecked { .. } | VolumeChange::SnapshotsFound { .. } => None,
+            VolumeChange::SetNodes { .. } | VolumeChange::SetServers { .. } => {
+                Some(Call::VolumeSet)
+            }
+            VolumeChange::CephFound { .. }
+            | VolumeChange::Noout { .. }
+            | VolumeChange::ImageChecked { .. }
+            | VolumeChange::SnapshotsFound { .. } => None,
             VolumeChange::AdoptImage { .. }
             | VolumeChange::ForgetMap { .. }
             | VolumeChange::RecoverVm { .. } => Some(Call::VolumeFileLeave),

@@ -5,6 +5,7 @@
 //! alone, such as a lost node or a held VM, are computed on demand ([`for_reader`]).
 
 mod audience;
+mod ceph;
 mod derived;
 mod recorded;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::audience::{ActiveAlert, Reader, Unrestricted};
+pub use self::ceph::of_ceph;
 pub use self::derived::for_reader;
 use crate::feature_levels::{CLUSTER_NETWORKS, FAULT_ALERTS, PROTECTED_NETWORKS};
 use crate::ids::{NodeId, VolumeId};

@@ -60,6 +60,12 @@ pub fn heartbeat_volumes(state: &ClusterState, node: NodeId) -> impl Iterator<It
     (state.volumes.values()).filter(move |it| runs_vms && it.takes_heartbeats() && it.reaches(node))
 }
 
+/// Returns the pause between reads of the heartbeat of an isolated node, which may stay so for days. A node that may be
+/// dead has none, because its failover waits for those reads.
+pub fn read_pause_ms(state: &ClusterState, node: NodeId) -> Option<u64> {
+    state.is_isolated(node).then_some(HEARTBEAT_INTERVAL_MS)
+}
+
 impl HeartbeatWatch {
     /// Records the result of a read. `heartbeat` is `None` if the volume has none of this node.
     pub fn read(

@@ -62,6 +62,7 @@ mod trust;
 mod vms;
 mod volume_addresses;
 mod volume_changes;
+mod volume_servers;
 mod volumes;
 
 use std::sync::Arc;

@@ -50,6 +50,7 @@ pub(crate) mod trash;
 mod vm_spec;
 mod vms;
 mod volume_kinds;
+mod volume_servers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -119,6 +120,7 @@ pub use self::vm_spec::{
 pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
 pub use self::volume_kinds::{Capabilities, VolumeKind};
+pub use self::volume_servers::{HostDaemons, HostedOsd, NooutFlag, VolumeServers};
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};
 pub use crate::replicated::cpu_options::{CpuBaseline, CpuFlags, CpuSyntaxError};
@@ -165,6 +167,12 @@ pub struct ClusterState {
     /// The account of each SMB or RBD volume.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub accounts: BTreeMap<VolumeId, Arc<AccountRecord>>,
+    /// The nodes that serve each volume. Storage that has always been external has no entry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_servers: BTreeMap<VolumeId, Arc<VolumeServers>>,
+    /// The `noout` flags that Baton may have set in Ceph.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub noout_flags: BTreeSet<NooutFlag>,
     pub vms: Vms,
     /// Migrations queued, under way, and the last ones that ended.
     pub migrations: BTreeMap<MigrationId, Migration>,

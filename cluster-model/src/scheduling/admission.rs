@@ -1,9 +1,10 @@
 //! Establishes which failures the cluster tolerates, and what a given failure or change would do.
 //!
 //! A failure counts as tolerated only if the failover's own search restarts every VM in free capacity. Migrations and
-//! preemption can rescue more VMs, but they can fail, so the promise does not rely on them.
+//! preemption can rescue more VMs, but they can fail, so the promise does not rely on them. The storage that the nodes
+//! serve must survive the failure too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::{Command, SchedulingCommand};
@@ -14,6 +15,7 @@ use crate::replicated::state::{ClusterState, Desired, Liveness};
 use crate::scheduling::failover::{self, GUARDED_VMS_MAX, PlannedHosts};
 use crate::scheduling::fleet::{Count, Fleet, Observed};
 use crate::scheduling::planner::AllowedDisruption;
+use crate::scheduling::redundancy;
 use crate::scheduling::reserve::{COMBINATIONS_MAX, Reserve, Scenario};
 use crate::scheduling::search::{self, Failure};
 
@@ -31,7 +33,7 @@ pub fn assess(state: &ClusterState, observed: &Observed) -> Assessment {
     examine(state, observed, true)
 }
 
-/// Whether all VMs would restart after the loss of any one node. The quorum is not considered.
+/// Whether all VMs would restart after the loss of any one node. The quorum and the storage are not considered.
 ///
 /// # Errors
 /// A counter-example.
@@ -91,10 +93,14 @@ fn examine(state: &ClusterState, observed: &Observed, with_quorum: bool) -> Asse
             .map(|at| fleet.node_id(*at))
             .collect::<BTreeSet<_>>()
     };
+    let storage = redundancy::of_cluster(state, observed);
     let problem = |scenario: &Scenario| {
         let lost = nodes(scenario);
         let quorum = with_quorum
-            .then(|| check_quorum(state, observed, &lost).err())
+            .then(|| {
+                (check_quorum(state, observed, &lost).err())
+                    .or_else(|| storage.iter().find_map(|it| it.problem(state, &lost)))
+            })
             .flatten();
         quorum
             .or_else(|| counter_example(state, observed, scenario, &lost))
@@ -237,7 +243,7 @@ fn lack_of_capacity(
             Outcome::NoPlace { reason, .. } => Some((vm, reason)),
             Outcome::Restarts(_) | Outcome::Held(_) => None,
         });
-    match example {
+    let mut text = match example {
         Some((vm, reason)) => format!(
             "if {nodes} were lost, no other node could run {}: {reason}",
             state.vm_label(vm)
@@ -246,7 +252,11 @@ fn lack_of_capacity(
             format!("if {nodes} were lost, the search for a placement might reach its step limit")
         }
         None => format!("if {nodes} were lost, the other nodes could not run all VMs"),
+    };
+    if observed.has_osd_reserve() {
+        text += " (after reserving memory for Ceph's OSDs)";
     }
+    text
 }
 
 /// The effect of a failure on one VM.
@@ -293,13 +303,36 @@ pub fn simulate(
     )
 }
 
-fn run(
+/// Describes the harm that a failure would do to the storage that the nodes serve. [`simulate`] leaves that out.
+pub fn storage_problem(
     state: &ClusterState,
     observed: &Observed,
     lost: &BTreeSet<NodeId>,
-    disruption: AllowedDisruption,
-    mut explanations: usize,
-) -> Result<Simulation, Rejection> {
+) -> Option<String> {
+    let storage = redundancy::of_cluster(state, observed);
+    let blocked = storage.iter().find_map(|it| it.problem(state, lost));
+    if blocked.is_some() || !observed.has_osd_reserve() {
+        return blocked;
+    }
+    let after = after_loss(state, lost).ok()?;
+    let mut fleet = Fleet::new(&after, observed, Count::Open);
+    let assignment = failover::assign(
+        &mut fleet,
+        &failover::waiting(&after),
+        &PlannedHosts::new(),
+        AllowedDisruption::Preemption,
+    );
+    let mut hosts = (assignment.plan.placed.iter()).map(|one| &fleet.hosts[one.host]);
+    let crowded = hosts.find(|host| host.takes_osd_memory(0))?;
+    Some(takes_osd_memory(state, crowded.node.id))
+}
+
+fn takes_osd_memory(state: &ClusterState, node: NodeId) -> String {
+    let node = state.node_label(node);
+    format!("the VMs on {node} would take memory that Ceph's OSDs need")
+}
+
+fn after_loss(state: &ClusterState, lost: &BTreeSet<NodeId>) -> Result<ClusterState, Rejection> {
     let mut after = state.clone();
     for &node in lost {
         let incarnation = state.node(node)?.incarnation;
@@ -319,7 +352,22 @@ fn run(
             }),
         })?;
     }
+    Ok(after)
+}
+
+fn run(
+    state: &ClusterState,
+    observed: &Observed,
+    lost: &BTreeSet<NodeId>,
+    disruption: AllowedDisruption,
+    mut explanations: usize,
+) -> Result<Simulation, Rejection> {
+    let after = after_loss(state, lost)?;
     let mut fleet = Fleet::new(&after, observed, Count::Open);
+    // This run explains the promise, which does not count on the OSDs' memory either.
+    if disruption == AllowedDisruption::FreeCapacity {
+        fleet.reserve_osd_memory();
+    }
     for host in &mut fleet.hosts {
         host.is_hidden = lost.contains(&host.node.id);
     }
@@ -380,33 +428,53 @@ pub fn reviews_changes(state: &ClusterState) -> bool {
 
 /// Describes a failure that the cluster would lack the capacity for because of these commands, once the starts and
 /// migrations that they cause are complete. Commands that the log would reject have no such effect.
+///
+/// Also objects to taking the memory of Ceph's OSDs, and to starting a VM on storage that would not survive a failure.
 pub fn review(state: &ClusterState, observed: &Observed, commands: &[Command]) -> Option<String> {
     let mut after = state.clone();
     for command in commands {
         after.suppose(command).ok()?;
     }
-    let (failing, refused) = settled(&after, observed);
-    if failing.is_empty() && refused.is_empty() {
+    let outlook = settled(&after, observed);
+    let started = (after.vms.unowned())
+        .filter(|vm| (state.vms.get(&vm.id)).is_none_or(|it| it.desired != Desired::Running));
+    for storage in redundancy::of_vms(&after, observed, started) {
+        if let Some(problem) = (outlook.examined.iter()).find_map(|it| storage.problem(state, it)) {
+            return Some(problem);
+        }
+    }
+    if outlook.failing.is_empty() && outlook.refused.is_empty() && outlook.crowded.is_empty() {
         return None;
     }
-    let (failed_before, refused_before) = settled(state, observed);
-    let mut refused = refused
-        .into_iter()
-        .filter(|(vm, _)| refused_before.iter().all(|(other, _)| other != vm));
-    let lost = refused
-        .next()
+    let before = settled(state, observed);
+    for (node, memory_mib) in &outlook.crowded {
+        if before.crowded.get(node) < Some(memory_mib) {
+            return Some(takes_osd_memory(state, *node));
+        }
+    }
+    let lost = (outlook.refused.iter())
+        .find(|(vm, _)| !before.refused.contains_key(*vm))
         .map(|(_, lost)| lost)
-        .or(failing.difference(&failed_before).next().cloned())?;
+        .or(outlook.failing.difference(&before.failing).next())?;
     Some(format!(
         "after this change, the cluster could not restart all VMs if it lost {}",
-        names(state, &lost)
+        names(state, lost)
     ))
 }
 
-type Failures = BTreeSet<BTreeSet<NodeId>>;
+/// The cluster once all starts and migrations are complete.
+struct Outlook {
+    /// The failures that the admission settings name.
+    examined: Vec<BTreeSet<NodeId>>,
+    /// Those that lack capacity.
+    failing: BTreeSet<BTreeSet<NodeId>>,
+    /// The starts that admission control refuses.
+    refused: BTreeMap<VmId, BTreeSet<NodeId>>,
+    /// The memory of the VMs on each node where they take some from Ceph's OSDs.
+    crowded: BTreeMap<NodeId, u64>,
+}
 
-/// The failures that lack capacity, and the starts that admission control refuses, once everything has settled.
-fn settled(state: &ClusterState, observed: &Observed) -> (Failures, Vec<(VmId, BTreeSet<NodeId>)>) {
+fn settled(state: &ClusterState, observed: &Observed) -> Outlook {
     let mut fleet = Fleet::new(state, observed, Count::Open);
     fleet.finish_moves();
     let assignment = failover::assign(
@@ -420,11 +488,16 @@ fn settled(state: &ClusterState, observed: &Observed) -> (Failures, Vec<(VmId, B
         .scenarios
         .iter()
         .filter(|scenario| scenario.failure.is_some());
-    let failing =
-        failing.map(|scenario| scenario.lost.iter().map(|at| fleet.node_id(*at)).collect());
+    let nodes = |it: &Scenario| BTreeSet::from_iter(it.lost.iter().map(|at| fleet.node_id(*at)));
+    let crowded = fleet.hosts.iter().filter(|host| host.takes_osd_memory(0));
     let refused = assignment
         .refused
         .into_iter()
         .map(|(vm, lost)| (vm, lost.into_iter().collect()));
-    (failing.collect(), refused.collect())
+    Outlook {
+        examined: reserve.scenarios.iter().map(nodes).collect(),
+        failing: failing.map(nodes).collect(),
+        refused: refused.collect(),
+        crowded: crowded.map(|it| (it.node.id, it.used.memory_mib)).collect(),
+    }
 }

@@ -50,6 +50,7 @@ pub fn capacity(
     )
     .plan
     .placed;
+    fleet.reserve_osd_memory();
     let slots: Vec<u64> = (fleet.hosts.iter())
         .map(|host| {
             u64::from(host.accepts && item.memory_mib <= state.memory_physical_mib(host.node))

@@ -16,6 +16,8 @@ use crate::replicated::state::{
     SchedulingPolicy, Vm,
 };
 use crate::scheduling::fleet::{Count, Fleet, Observed};
+use crate::scheduling::observed::is_zero;
+use crate::scheduling::redundancy;
 
 /// The planners' input.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,6 +31,20 @@ pub struct Description {
     pub vms: Vec<VmDescription>,
     #[serde(default)]
     pub rules: Vec<RuleDescription>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub storage: Vec<StorageDescription>,
+}
+
+/// One condition for a volume that the nodes serve.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StorageDescription {
+    pub volume: Name,
+    /// The nodes of each monitor or copy, which fails with any of them.
+    pub members: Vec<BTreeSet<Name>>,
+    /// The number of members that may fail.
+    #[serde(default)]
+    pub spare: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +71,9 @@ pub struct NodeDescription {
     /// Its pools of huge pages, in addition to that.
     #[serde(default, skip_serializing_if = "is_none")]
     pub huge_pages: HugePages,
+    /// The part of `memory_mib` that Ceph's OSDs need.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub osd_reserve_mib: u64,
     #[serde(default)]
     pub status: NodeStatus,
     /// Whether it has a vote. If no node has one, the quorum is ignored.
@@ -194,15 +213,26 @@ impl Description {
                 labels: terms.labels.clone(),
             }
         });
+        let storage = redundancy::of_cluster(state, observed).into_iter();
+        let storage = storage.filter_map(|it| {
+            Some(StorageDescription {
+                volume: Name::new(it.volume.as_str()).ok()?,
+                members: (it.members.iter())
+                    .map(|nodes| nodes.iter().filter_map(node_name).collect())
+                    .collect(),
+                spare: it.spare,
+            })
+        });
         Description {
             settings: state.settings.clone(),
             nodes: state
                 .nodes
                 .values()
-                .map(|node| describe_node(state, node))
+                .map(|node| describe_node(state, observed, node))
                 .collect(),
             vms: state.vms.records().filter(runs).map(vm).collect(),
             rules: rules.collect(),
+            storage: storage.collect(),
         }
     }
 }
@@ -211,12 +241,13 @@ fn is_none(huge_pages: &HugePages) -> bool {
     huge_pages.total_mib() == 0
 }
 
-fn describe_node(state: &ClusterState, node: &Node) -> NodeDescription {
+fn describe_node(state: &ClusterState, observed: &Observed, node: &Node) -> NodeDescription {
     NodeDescription {
         name: node.name.clone(),
         cpus: node.facts.cpus,
         memory_mib: node.facts.memory_mib,
         huge_pages: node.facts.huge_pages(),
+        osd_reserve_mib: (observed.nodes.get(&node.id)).map_or(0, |it| it.osd_reserve_mib),
         status: match node.liveness {
             Liveness::Up if node.role == NodeRole::Witness => NodeStatus::Witness,
             Liveness::Up if state.accepts_vms(node) => NodeStatus::Up,

@@ -51,6 +51,8 @@ pub(crate) struct Host<'s> {
     pub(crate) domain: usize,
     /// Includes overcommit, unless the host is short of memory.
     pub(crate) memory_mib: u64,
+    /// The lower limit that leaves Ceph's OSDs their memory, if they need any.
+    limit_beside_osds_mib: Option<u64>,
     pub(crate) vcpus: u64,
     pub(crate) used: Use,
     pub(crate) huge_pages_used: HugePages,
@@ -62,6 +64,11 @@ pub(crate) struct Host<'s> {
 impl Host<'_> {
     pub(crate) fn memory_free_mib(&self) -> u64 {
         self.memory_mib.saturating_sub(self.used.memory_mib)
+    }
+
+    /// Whether its VMs, with this much more, would have memory that Ceph's OSDs need.
+    pub(crate) fn takes_osd_memory(&self, added_mib: u64) -> bool {
+        (self.limit_beside_osds_mib).is_some_and(|limit| self.used.memory_mib + added_mib > limit)
     }
 
     pub(crate) fn vcpus_free(&self) -> u64 {
@@ -153,6 +160,13 @@ impl<'s> Fleet<'s> {
             fleet.promise_start(&state.vms[vm], *node);
         }
         fleet
+    }
+
+    /// Keeps all further placements out of the memory that Ceph's OSDs need.
+    pub(crate) fn reserve_osd_memory(&mut self) {
+        for host in &mut self.hosts {
+            host.memory_mib = host.limit_beside_osds_mib.unwrap_or(host.memory_mib);
+        }
     }
 
     pub(crate) fn position(&self, node: NodeId) -> Option<usize> {
@@ -285,7 +299,10 @@ impl<'s> Fleet<'s> {
 
     /// The memory that a node offers to VMs, after the reserve and with overcommit.
     pub fn memory_offered_mib(&self, node: &Node) -> u64 {
-        offered_mib(self.state, self.observed, node)
+        match self.host(node.id) {
+            Some(host) => host.memory_mib,
+            None => offered_mib(self.state, self.observed, node),
+        }
     }
 
     /// The memory that a node has left.
@@ -349,6 +366,7 @@ fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
     let host = |(at, node): (usize, &'s Node)| {
         let load = observed.nodes.get(&node.id);
         let domain = state.scheduling.domain_of(node.id);
+        let memory_mib = offered_mib(state, observed, node);
         Host {
             node,
             load,
@@ -357,7 +375,8 @@ fn hosts<'s>(state: &'s ClusterState, observed: &'s Observed) -> Vec<Host<'s>> {
             is_silent: observed.silent.contains(&node.id),
             has_fault: load.is_some_and(NodeLoad::has_fault),
             domain: domain.map_or(at, |name| *domains.entry(name).or_insert(at)),
-            memory_mib: offered_mib(state, observed, node),
+            memory_mib,
+            limit_beside_osds_mib: observed.limit_beside_osds_mib(state, node, memory_mib),
             vcpus: offered_vcpus(state, node),
             used: Use::default(),
             huge_pages_used: HugePages::default(),

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ceph::CephObservation;
 use crate::ids::{NodeId, VmId, VolumeId};
 use crate::replicated::state::{ClusterState, Liveness, Node, Vm};
 use crate::scheduling::history::CpuEstimate;
+use crate::scheduling::redundancy::Redundancy;
 
 /// A host is under memory pressure if its tasks wait for memory for this share of the time. The balancer then counts a
 /// fifth of its memory as additional load.
@@ -48,6 +50,12 @@ pub struct Observed {
     /// Like [`NodeLoad::expiring_certificates`], for the certificates in the replicated state.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub expiring_certificates: BTreeMap<String, String>,
+    /// The latest report about each RBD volume. It is empty and outdated if Ceph stays silent to a new leader.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ceph: BTreeMap<VolumeId, CephObservation>,
+    /// The storage of an offline plan, which has no reports from Ceph.
+    #[serde(skip)]
+    pub described_storage: Vec<Redundancy>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -86,6 +94,13 @@ pub struct NodeLoad {
     /// The date and the remedy for each certificate that expires soon, by its name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub expiring_certificates: BTreeMap<String, String>,
+    /// The part of its memory for VMs that Ceph's OSDs need.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub osd_reserve_mib: u64,
+}
+
+pub(super) fn is_zero(amount: &u64) -> bool {
+    *amount == 0
 }
 
 /// The condition of the processes that a node's daemon supervises.
@@ -210,6 +225,27 @@ impl Observed {
         let load = self.nodes.get(&node.id);
         load.is_some_and(|load| load.memory_pressure_permille >= PRESSURE_PERMILLE)
             || used_mib * 100 / MEMORY_FULL_PERCENT >= state.memory_physical_mib(node)
+    }
+
+    pub(crate) fn has_osd_reserve(&self) -> bool {
+        self.nodes.values().any(|load| load.osd_reserve_mib > 0)
+    }
+
+    /// Reduces a node's memory limit by the share of Ceph's OSDs; `None` if they need none of it.
+    pub(crate) fn limit_beside_osds_mib(
+        &self,
+        state: &ClusterState,
+        node: &Node,
+        limit_mib: u64,
+    ) -> Option<u64> {
+        let load = self
+            .nodes
+            .get(&node.id)
+            .filter(|it| it.osd_reserve_mib > 0)?;
+        let physical_mib = state.memory_physical_mib(node);
+        let left_mib = physical_mib.saturating_sub(load.osd_reserve_mib);
+        // Overcommit applies only to what the OSDs leave.
+        limit_mib.saturating_mul(left_mib).checked_div(physical_mib)
     }
 
     /// Describes why a redefinition may not add memory to a running VM now. `apply` cannot know the real usage.

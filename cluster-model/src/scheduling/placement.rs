@@ -72,6 +72,7 @@ pub(crate) fn rank(fleet: &Fleet<'_>, item: &VmDemand<'_>, host: usize) -> impl 
         is_unfit,
         item.avoided == Some(host),
         score.failed_here,
+        fleet.hosts[host].takes_osd_memory(item.memory_mib),
         lacks_cd(fleet, item, score.node),
         fleet.soft_violations(item, host),
         score,

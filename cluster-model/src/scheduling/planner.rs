@@ -60,7 +60,9 @@ pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[PlacementRequest<'s>]
         .copied()
         .collect();
     let mut plan = Plan::default();
-    if let Ok(placed) = search::arrange(fleet, &all, &mut Budget::of_searches(2)) {
+    let arranged = arrange_beside_osds(fleet, &all)
+        .or_else(|| search::arrange(fleet, &all, &mut Budget::of_searches(2)).ok());
+    if let Some(placed) = arranged {
         plan.placed = placed;
         return plan;
     }
@@ -90,6 +92,27 @@ pub(crate) fn place<'s>(fleet: &mut Fleet<'s>, requests: &[PlacementRequest<'s>]
     }
     plan.placed.extend(movable);
     plan
+}
+
+/// Places all items without the memory that Ceph's OSDs need, unless that sends one to a doubtful host.
+fn arrange_beside_osds<'s>(
+    fleet: &mut Fleet<'s>,
+    items: &[VmDemand<'s>],
+) -> Option<Vec<Allocation<'s>>> {
+    let mut reduced = fleet.observed.has_osd_reserve().then(|| fleet.clone())?;
+    reduced.reserve_osd_memory();
+    let placed = search::arrange(&mut reduced, items, &mut Budget::of_searches(2)).ok()?;
+    let is_doubtful = |one: &Allocation<'_>| {
+        let host = &fleet.hosts[one.host];
+        host.is_silent
+            || fleet.is_unfit(&one.item, one.host)
+            || (one.item.vm).is_some_and(|vm| vm.failed_on.contains(&host.node.id))
+    };
+    if placed.iter().any(is_doubtful) {
+        return None;
+    }
+    fleet.redo(&placed);
+    Some(placed)
 }
 
 /// Adds items to the placed ones, which it rearranges if necessary.

@@ -58,7 +58,10 @@ pub(crate) struct Reserve<'s> {
 
 impl<'s> Reserve<'s> {
     /// Examines the failures that the admission settings name. `planned` are on the fleet, but not owned by its hosts.
+    ///
+    /// From here on, the fleet does not offer the memory that Ceph's OSDs need.
     pub(crate) fn new(fleet: &mut Fleet<'s>, planned: &[Allocation<'s>]) -> Reserve<'s> {
+        fleet.reserve_osd_memory();
         let state = fleet.state;
         let volumes = state
             .volumes

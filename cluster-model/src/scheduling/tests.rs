@@ -1,6 +1,7 @@
 //! Tests of the planners together, with every plan carried out through `apply`.
 
 mod admission;
+mod hosted_storage;
 mod isolation;
 mod oracle;
 mod rules;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_model::cluster::alert::{self, ActiveAlert, Reader, Unrestricted};
-use cluster_model::{ClusterState, Liveness, Node, Object, Vm, counted};
+use cluster_model::{ClusterState, Liveness, Node, Object, Observed, Vm, counted};
 use host_util::file_fault::FileFault;
 
 use super::soft_state::SoftState;
@@ -15,11 +15,14 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 42] = [
+pub const KINDS: [&str; 45] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
     "backups-fail",
+    "ceph-failure",
+    "ceph-redundancy",
+    "ceph-warning",
     "certificate-ends",
     "cluster-shutdown",
     "cpu-baseline",
@@ -64,9 +67,9 @@ pub const KINDS: [&str; 42] = [
 pub type ByKind = BTreeMap<&'static str, Vec<String>>;
 
 /// [`current`], grouped by kind.
-pub fn by_kind(state: &ClusterState, soft: &SoftState) -> ByKind {
+pub fn by_kind(state: &ClusterState, soft: &SoftState, observed: &Observed) -> ByKind {
     let mut kinds = ByKind::new();
-    for alert in current(state, soft, &Unrestricted, 0) {
+    for alert in current(state, soft, observed, &Unrestricted, 0) {
         debug_assert!(KINDS.contains(&alert.kind), "{}", alert.kind);
         kinds.entry(alert.kind).or_default().push(alert.says);
     }
@@ -77,6 +80,7 @@ pub fn by_kind(state: &ClusterState, soft: &SoftState) -> ByKind {
 pub fn current(
     state: &ClusterState,
     soft: &SoftState,
+    observed: &Observed,
     reader: &dyn Reader,
     now_ms: u64,
 ) -> Vec<ActiveAlert> {
@@ -94,6 +98,7 @@ pub fn current(
         let (objects, text) = ([Object::Node(node.id)], suspicion(state, soft, node)?);
         Some(ActiveAlert::new("node-suspect", &objects, text))
     }));
+    alerts.extend(alert::of_ceph(state, observed));
     alerts.extend(storage_refusals(state, soft, reader));
     alerts.extend(alert::for_reader(state, reader, now_ms));
     alerts.extend(up().filter_map(|node| soft.failing_operations(state, node.id, reader)));

@@ -149,8 +149,8 @@ impl AdminService {
         };
         let soft = self.backend.soft_of(&[]).await;
         let observed = self.observed_with_health(&soft).await;
-        let not_tolerated = self
-            .plan(move |state| admission::assess(state, &observed).one_loss)
+        let (not_tolerated, observed) = self
+            .plan(move |state| (admission::assess(state, &observed).one_loss, observed))
             .await?;
         let not_tolerated = if quorum {
             not_tolerated
@@ -164,7 +164,7 @@ impl AdminService {
         let moved = moved.filter(|_| !quorum);
         let moved = moved.map(|says| ActiveAlert::new(NO_QUORUM, &[Object::Cluster], says));
         let recipient = Recipient::new(&state, principal.who());
-        let alerts = alerts::current(&state, &soft, &recipient, self.backend.wall_ms());
+        let alerts = alerts::current(&state, &soft, &observed, &recipient, self.backend.wall_ms());
         let alerts = moved.into_iter().chain(alerts).take(ALERTS_MAX);
         let alerts = alerts.map(|alert| recipient.alert(alert)).collect();
         let silences = (state.scheduling.silences_at(self.backend.wall_ms()))

@@ -1,7 +1,9 @@
 //! API calls that list, rename, remove and drain nodes.
 
 pub(super) mod plans;
+mod storage;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::cluster::alert::Reader;
@@ -10,8 +12,8 @@ use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    AlertKind, Command, Liveness, MaintenanceState, MigrationCause, MigrationState, Object,
-    Observed, Rejection, SchedulingCommand, Vm, VmId, worded,
+    AlertKind, ClusterState, Command, Liveness, MaintenanceState, MigrationCause, MigrationState,
+    NodeId, Object, Observed, Rejection, SchedulingCommand, Vm, VmId, worded,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
@@ -39,7 +41,11 @@ impl AdminService {
         _: NodeListRequest,
     ) -> Result<NodeListReply, Status> {
         let state = self.cluster_state()?;
-        let (soft, reports) = tokio::join!(self.backend.soft_of(&[]), self.backend.link_reports());
+        let (soft, reports, ceph) = tokio::join!(
+            self.backend.soft_of(&[]),
+            self.backend.link_reports(),
+            self.ceph_reports()
+        );
         let leader = self.backend.raft().and_then(|raft| raft.leadership.leader);
         let mut links = links::statuses(&state, reports.iter().map(|(node, it)| (*node, &it[..])));
         let nodes = state
@@ -49,6 +55,7 @@ impl AdminService {
                 let mut view = views::node(&state, &soft, leader, node);
                 let own = links.remove(&node.id).unwrap_or_default();
                 view.links = own.into_iter().map(views::link).collect();
+                view.storage = views::servers::of_node(&state, &ceph, node.id);
                 visibility::recount_node(principal, &state, &mut view);
                 view
             })
@@ -164,7 +171,7 @@ impl AdminService {
         // The disks of a lost node cannot be moved any more.
         if !request.force
             && known.liveness == Liveness::Up
-            && let Some(problem) = stranded_warning(&state, node)
+            && let Some(problem) = self.removal_problem(&state, node).await
         {
             let reason =
                 format!("cannot be removed: {problem}; to remove the node anyway, add --force");
@@ -187,6 +194,24 @@ impl AdminService {
         }
     }
 
+    /// Names the disks or the storage that still depend on a node's host.
+    async fn removal_problem(&self, state: &ClusterState, node: NodeId) -> Option<String> {
+        if let Some(problem) = stranded_warning(state, node) {
+            return Some(problem);
+        }
+        if state.volume_servers.is_empty() && state.rbd_volumes().next().is_none() {
+            return None;
+        }
+        let suspect = self.backend.soft_of(&[]).await.suspect_nodes();
+        if suspect.contains(&node) {
+            return None;
+        }
+        let storage = self
+            .check_storage(state, node, &suspect, &BTreeSet::new())
+            .await?;
+        Some(storage.problem).filter(|it| !it.is_empty())
+    }
+
     pub(super) async fn node_drain_status(
         &self,
         principal: &Principal,
@@ -204,17 +229,28 @@ impl AdminService {
             .into_iter()
             .flat_map(|record| failback::away(&state, record));
         status.returning = returning.map(|vm| vm.name.to_string()).collect();
-        let Some(drain) = state.drains.get(&node.id) else {
+        let drain = state.drains.get(&node.id);
+        if drain.is_none() && !principal.is_host_hook {
+            return Ok(status);
+        }
+        let soft = self.backend.soft_of(&[]).await;
+        let (suspect, planned) = (soft.suspect_nodes(), BTreeSet::new());
+        // The host of a shutdown hook stops whether or not a drain has ended.
+        let may_stop = principal.is_host_hook || drain.is_some_and(|it| it.ended_at_ms != 0);
+        status.storage = if may_stop {
+            self.check_storage(&state, node.id, &suspect, &planned)
+                .await
+        } else {
+            storage::unchecked(&state, node.id)
+        };
+        let Some(drain) = drain else {
             return Ok(status);
         };
-        let soft = self.backend.soft_of(&[]).await;
-        status.power_off = cluster_model::cluster::quorum::may_power_off_without(
-            &state,
-            node.id,
-            &soft.suspect_nodes(),
-        )
-        .err()
-        .unwrap_or_default();
+        status.power_off =
+            cluster_model::cluster::quorum::may_power_off_without(&state, node.id, &suspect)
+                .err()
+                .unwrap_or_default();
+        storage::add_problem(&mut status.power_off, status.storage.as_ref());
         status.stranded = state
             .stranded_without(node.id)
             .map(|vm| vm.name.to_string())

@@ -1,11 +1,13 @@
 //! Implements the admin API's backend on a running node.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_model::access::{Activity, Authority};
+use cluster_model::ceph::hosts::HostIdentity;
 use cluster_model::cluster::links::LinkReport;
 use cluster_model::replicated::level::AUDIT_DETAILS;
 use cluster_model::{
@@ -71,6 +73,11 @@ impl NodeBackend {
     pub(crate) async fn confirmed_soft_state(&self) -> Option<SoftState> {
         self.confirm().await.ok()?;
         Some(self.soft_of(&[]).await)
+    }
+
+    /// The observations that the alerts about Ceph need. `None` if the leader does not answer.
+    pub(crate) async fn storage_observations(&self) -> Option<Observed> {
+        observed_storage(&self.node).await
     }
 
     fn soft_from(&self, reports: Result<Reports, LeaderError>) -> SoftState {
@@ -152,8 +159,30 @@ pub(crate) async fn observed_health(node: &NodeHandle) -> Option<Observed> {
     if !state.scheduling.isolated.is_empty() {
         return in_time(node.observed()).await.ok();
     }
+    // Only the leader polls Ceph.
+    if state.rbd_volumes().next().is_some() {
+        return in_time(node.observed_with(false)).await.ok();
+    }
     let reports = in_time(node.reports_of(&Default::default())).await.ok()?;
     Some(crate::lease::report::observed(&state, &reports))
+}
+
+/// Like [`observed_health`], but asks the leader only if Ceph runs on the nodes.
+pub(super) async fn observed_storage(node: &NodeHandle) -> Option<Observed> {
+    let state = node.state();
+    if (state.volume_servers.values()).all(|it| it.fsid.is_none() || it.nodes.is_empty()) {
+        return Some(Observed::default());
+    }
+    observed_health(node).await
+}
+
+/// Fetches the names and addresses of the nodes' hosts from the leader.
+pub(super) async fn host_identities(node: &NodeHandle) -> Option<BTreeMap<NodeId, HostIdentity>> {
+    let reports = in_time(node.reports_of(&Default::default())).await.ok()?;
+    let hosts = reports
+        .iter()
+        .map(|(id, it)| (*id, HostIdentity::clone(&it.host)));
+    Some(hosts.collect())
 }
 
 /// Converts a heartbeat report for the views.

@@ -116,15 +116,16 @@ impl AdminService {
             return Ok(());
         }
         let commands = commands.to_vec();
+        let observed = self.with_hosted_storage(Observed::default()).await;
         let Some(problem) = self
-            .plan(move |state| admission::review(state, &Observed::default(), &commands))
+            .plan(move |state| admission::review(state, &observed, &commands))
             .await?
         else {
             return Ok(());
         };
         if self.state().settings.admission_policy == AdmissionPolicy::Enforce {
             let message = format!(
-                "{problem}, and admission_policy is enforce; add capacity or stop VMs; see: clusterctl ha status"
+                "{problem}, and admission_policy is enforce; add or restore capacity, or stop VMs; see: clusterctl ha status"
             );
             return Err(super::error::status(
                 tonic::Code::ResourceExhausted,

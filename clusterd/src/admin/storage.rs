@@ -6,6 +6,7 @@ mod forwarding;
 pub(super) mod images;
 mod name_reuse;
 pub(super) mod owners;
+pub(super) mod servers;
 mod space;
 mod trash;
 pub(super) mod volume_security;

@@ -1,7 +1,9 @@
 //! Builds the API's views from the replicated state and the nodes' soft state. Performs no I/O.
 
+pub(super) mod ceph;
 mod migrations;
 mod nodes;
+pub(super) mod servers;
 mod vms;
 mod volumes;
 

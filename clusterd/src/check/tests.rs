@@ -227,6 +227,9 @@ fn volume_must_be_ours_and_writable() {
         State::Failed,
         "written",
     );
+    let outdated = probe(|p| (p.reachable, p.error) = (false, "upgrade librbd1".into()));
+    check("library", &outdated, State::Failed, "upgrade librbd1");
+    assert!(outdated.advice.contains("librados2"));
     let silent = volume("vol-a", "nfs://s/e", "c1", &Err("no broker".into()));
     check("silent", &silent, State::Failed, "no broker");
 }

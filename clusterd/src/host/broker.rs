@@ -1,6 +1,7 @@
 //! The client of this node's storage broker. It keeps the broker running, and gives every call a timeout.
 
 mod backing;
+pub(crate) mod ceph;
 mod claims;
 mod disks;
 mod error;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_model::ownership::isolation::{HeartbeatWatch, heartbeat_volumes};
+use cluster_model::ownership::isolation::{HeartbeatWatch, heartbeat_volumes, read_pause_ms};
 use cluster_model::{
     ClusterState, Command, Liveness, NodeId, NodeLoad, NodeRole, Volume, VolumeId,
 };
@@ -23,8 +23,6 @@ use crate::log::Log;
 use crate::net::Dialer;
 
 const READ_INTERVAL: Duration = Duration::from_millis(150);
-/// The interval once a node is known to be isolated, which may last for days.
-const ISOLATED_READ_INTERVAL: Duration = Duration::from_millis(600);
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest that a loss waits for the reads to show whether the node is alive.
 const CONCLUSION_TIMEOUT: Duration = Duration::from_millis(2_200);
@@ -207,8 +205,8 @@ impl Read {
                 }
             }
         }
-        if self.state.scheduling.isolated.contains_key(&self.node) {
-            sleep(ISOLATED_READ_INTERVAL).await;
+        if let Some(pause_ms) = read_pause_ms(&self.state, self.node) {
+            sleep(Duration::from_millis(pause_ms)).await;
         }
     }
 

@@ -23,6 +23,7 @@ use proto::peer::{HeartbeatReply, HeartbeatRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::ceph_store::CephStore;
 use super::isolation::Watches;
 use super::load_store::LoadStore;
 use super::report::{NodeReport, Reports};
@@ -47,6 +48,7 @@ pub struct Leader {
     term: Arc<Mutex<Option<Term>>>,
     reports: Arc<ReportStore>,
     pub(crate) loads: LoadStore,
+    pub(crate) ceph: CephStore,
     pub(super) watches: Watches,
 }
 
@@ -100,6 +102,7 @@ impl Leader {
         let mut observed = self.reports.observed(state, clock, with_vms);
         self.loads.complete(&mut observed, clock.monotonic_ns());
         observed.isolated = self.watches.faults(state);
+        observed.ceph = self.ceph.observations(state, clock.boottime_ns());
         observed
     }
 

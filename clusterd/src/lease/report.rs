@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_model::access::Sha256;
+use cluster_model::ceph::hosts::HostIdentity;
 use cluster_model::cluster::links::{self, LinkReport};
 use cluster_model::replicated::level::HEARTBEAT_FAULTS;
 use cluster_model::scheduling::demand::Average;
 use cluster_model::scheduling::observed::{Processes, Reported};
+use cluster_model::scheduling::osd_memory::osd_reserve_mib;
 use cluster_model::{ClusterState, LogIndex, NodeId, Observed, VmId, VolumeId};
 use prost::Message;
 use proto::monitor::{MonitorStatus, Phase};
@@ -92,6 +94,9 @@ pub struct NodeReport {
     /// The date and the remedy for each certificate that expires soon, by its name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub expiring_certificates: BTreeMap<String, String>,
+    pub host: Arc<HostIdentity>,
+    /// All of the host's memory; `None` in the reports of older releases.
+    pub memory_total_mib: Option<u64>,
 }
 
 impl NodeReport {
@@ -159,6 +164,8 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
             .clone_from(&reports[node].volumes_reached);
         load.other_cpu_permille = reports[node].other_cpu_permille;
         load.memory_pressure_permille = reports[node].memory_pressure_permille;
+        load.osd_reserve_mib = (reports[node].memory_total_mib)
+            .map_or(0, |total_mib| osd_reserve_mib(state, *node, total_mib));
         load.uplinks.clone_from(&reports[node].uplinks);
         load.processes.clone_from(&reports[node].processes);
         load.failing_parts.clone_from(&reports[node].failing_parts);
@@ -307,6 +314,8 @@ impl Reporter {
             processes: Processes::default(),
             failing_parts: BTreeMap::new(),
             expiring_certificates: BTreeMap::new(),
+            host: Arc::default(),
+            memory_total_mib: None,
         }
     }
 

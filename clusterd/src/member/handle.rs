@@ -179,14 +179,20 @@ impl NodeHandle {
 
     /// Fetches the planners' current input from the leader.
     pub async fn observed(&self) -> Result<Observed, AskError> {
+        self.observed_with(true).await
+    }
+
+    /// Like [`NodeHandle::observed`]. `with_vms` adds the load of each VM.
+    pub(crate) async fn observed_with(&self, with_vms: bool) -> Result<Observed, AskError> {
         let member = self.member().ok_or(AskError::NotMember)?;
         if member.log.raft.leadership().borrow().is_me {
             return Ok(member
                 .leader
-                .observed(&member.state(), &member.host.clock, true));
+                .observed(&member.state(), &member.host.clock, with_vms));
         }
         let request = ObservedRequest {
             for_plans: true,
+            filtered: !with_vms,
             ..ObservedRequest::default()
         };
         self.query_leader(&member.log, request).await

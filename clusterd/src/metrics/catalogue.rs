@@ -132,6 +132,9 @@ computed! {
     DRAIN_REMAINING = "clusterd_drain_remaining_vms" [node] Gauge, "VMs on a node whose drain is in progress or incomplete";
     VMS = "clusterd_vms" [state] Gauge, "VMs that are running, starting, waiting, held or stopped";
     MIGRATIONS = "clusterd_migrations" [phase] Gauge, "Queued and active migrations";
+    CEPH_HEALTH = "clusterd_ceph_health" [volume] Gauge, "Ceph's health: 0 OK, 1 warning, 2 error";
+    CEPH_GROUPS = "clusterd_ceph_placement_groups" [volume, state] Gauge, "All, clean, degraded and inactive placement groups";
+    CEPH_RECOVERY = "clusterd_ceph_recovery_bytes_per_second" [volume] Gauge, "Ceph's recovery rate";
     SCHEDULE_VMS = "clusterd_backup_schedule_vms" [schedule] Gauge, "VMs that a backup schedule covers";
     SCHEDULE_FAILED = "clusterd_backup_schedule_failed_vms" [schedule] Gauge, "VMs whose last scheduled backup failed";
     SCHEDULE_OVERDUE = "clusterd_backup_schedule_overdue_vms" [schedule] Gauge, "VMs whose scheduled backup is overdue";

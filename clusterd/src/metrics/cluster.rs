@@ -2,6 +2,7 @@
 //!
 //! A node without a quorum omits them. Its state may be outdated, and would show failed nodes as up.
 
+use cluster_model::ceph::CephObservation;
 use cluster_model::scheduling::{admission, health};
 use cluster_model::{
     ClusterState, Desired, Liveness, MaintenanceState, MigrationState, Node, Observed, Vm,
@@ -17,12 +18,30 @@ const MIB: f64 = 1_048_576.0;
 const IMPAIRED_SERIES_MAX: usize = 256;
 
 /// Adds the metrics of a state that a quorum has confirmed.
-pub fn confirmed(page: &mut Page, state: &ClusterState, soft: &SoftState, now_ms: u64) {
+pub fn confirmed(
+    page: &mut Page,
+    state: &ClusterState,
+    soft: &SoftState,
+    health: Option<&Observed>,
+    now_ms: u64,
+) {
+    let mut observed = soft.observed();
+    if let Some(health) = health {
+        impairments(page, state, health);
+        observed.nodes.clone_from(&health.nodes);
+        observed.isolated.clone_from(&health.isolated);
+        observed.ceph.clone_from(&health.ceph);
+    }
+    for (volume, observation) in &observed.ceph {
+        if let Some(volume) = state.volumes.get(volume) {
+            ceph(page, volume.name.as_str(), observation);
+        }
+    }
     no_alerts(page);
-    for (kind, messages) in alerts::by_kind(state, soft) {
+    for (kind, messages) in alerts::by_kind(state, soft, &observed) {
         page.set(ALERTS, &[kind], messages.len() as f64);
     }
-    let problem = admission::assess(state, &soft.observed()).one_loss;
+    let problem = admission::assess(state, &observed).one_loss;
     page.flag(TOLERATES_NODE_LOSS, &[], problem.is_none());
     nodes(page, state, soft);
     vms(page, state);
@@ -35,13 +54,8 @@ pub fn unconfirmed(page: &mut Page) {
     page.flag(TOLERATES_NODE_LOSS, &[], false);
 }
 
-/// Adds a series for each VM that runs but is impaired, and accounts for faulty hosts in the tolerance of a loss.
-pub(crate) fn impairments(page: &mut Page, state: &ClusterState, observed: &Observed) {
-    if observed.nodes.values().any(|load| load.has_fault())
-        && admission::assess(state, observed).one_loss.is_some()
-    {
-        page.flag(TOLERATES_NODE_LOSS, &[], false);
-    }
+/// Adds a series for each VM that runs but is impaired.
+fn impairments(page: &mut Page, state: &ClusterState, observed: &Observed) {
     let impaired =
         (state.vms.records()).filter_map(|vm| Some((vm, health::impairment(state, observed, vm)?)));
     for (vm, cause) in impaired.take(IMPAIRED_SERIES_MAX) {
@@ -97,6 +111,32 @@ fn nodes(page: &mut Page, state: &ClusterState, soft: &SoftState) {
     page.set(QUORUM_MARGIN, &[], up.saturating_sub(majority) as f64);
 }
 
+/// Omits whatever Ceph has not reported recently.
+fn ceph(page: &mut Page, volume: &str, observation: &CephObservation) {
+    let Some(report) = observation.current() else {
+        return;
+    };
+    if let Some(health) = &report.health {
+        let severity = match health.status.as_str() {
+            "HEALTH_OK" => 0.0,
+            "HEALTH_WARN" => 1.0,
+            _ => 2.0,
+        };
+        page.set(CEPH_HEALTH, &[volume], severity);
+    }
+    if let Some(recovery) = &report.recovery {
+        for (word, count) in [
+            ("all", recovery.groups),
+            ("clean", recovery.clean_groups),
+            ("degraded", recovery.degraded_groups),
+            ("inactive", recovery.inactive_groups),
+        ] {
+            page.set(CEPH_GROUPS, &[volume, word], count as f64);
+        }
+        page.set(CEPH_RECOVERY, &[volume], recovery.bytes_s as f64);
+    }
+}
+
 fn vms(page: &mut Page, state: &ClusterState) {
     let state_of = |vm: &Vm| match vm.ownership.owner {
         _ if vm.is_held() => "held",
@@ -132,5 +172,30 @@ fn schedules(page: &mut Page, state: &ClusterState, now_ms: u64) {
         if let Some(oldest_ms) = schedule.vms(state).map(success_ms).min() {
             page.set(SCHEDULE_OLDEST, name, oldest_ms as f64 / 1e3);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::{CephObservation, Page, ceph};
+
+    #[test]
+    fn ceph_series_end_with_its_answers() {
+        let mut observation = CephObservation::default();
+        let report = Arc::make_mut(&mut observation.report);
+        report.health.get_or_insert_default().status = "HEALTH_WARN".into();
+        report.recovery.get_or_insert_default().degraded_groups = 7;
+        let scrape = |observation: &CephObservation| {
+            let mut page = Page::default();
+            ceph(&mut page, "pool", observation);
+            page.to_string()
+        };
+        let text = scrape(&observation);
+        assert!(text.contains(r#"ceph_health{volume="pool"} 1"#), "{text}");
+        assert!(text.contains(r#"state="degraded"} 7"#), "{text}");
+        observation.age_ms = 60_000;
+        assert_eq!(scrape(&observation), "");
     }
 }

@@ -332,7 +332,11 @@ impl NodeHandle {
             log.clone(),
             echoes_seen,
         ));
+        let (names_seen, names) = watch::channel(crate::host::names::read());
+        self.spawn(crate::host::names::refresh(names_seen));
+        self.spawn(controllers::ceph_reports::run(member.clone()));
         let own_faults = self.faults().clone();
+        let memory_total_mib = crate::config::host_memory_mib();
         self.spawn(thread::run(heartbeat::renew(renewal, move || {
             let seen = crate::lease::report::Seen {
                 pressure: pressure.borrow().clone(),
@@ -347,6 +351,8 @@ impl NodeHandle {
             report.uplinks = uplinks.borrow().clone();
             report.unwritable = reported.host.broker.unwritable.borrow().clone();
             report.echoes = echoes.borrow().clone();
+            report.host = names.borrow().clone();
+            report.memory_total_mib = memory_total_mib;
             report.processes = reported.host.processes();
             report.failing_parts = faults::by_subject(own_faults.failing_parts());
             let expiring = own_faults.expiring_certificates(reported.host.clock.wall_ms());
@@ -385,6 +391,7 @@ impl NodeHandle {
         self.spawn(controllers::fences(log.clone(), host.broker.clone()));
         self.spawn(controllers::fencing(log.clone(), me.config.clone()));
         self.spawn(controllers::membership(log.clone(), leader, clock));
+        self.spawn(controllers::noout(member.clone()));
         self.spawn(volumes::watch(me.node, log.clone(), host.clone()));
         self.spawn(luns::keep(
             me.node,

@@ -261,6 +261,7 @@ mod tests {
                 with_storage: false,
                 deadline: None,
                 by_node: false,
+                first_since: None,
             };
             state.drains.insert(NODE, drain);
             add_event(&mut state, "drain.started", 10);

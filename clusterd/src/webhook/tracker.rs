@@ -12,7 +12,8 @@ const HOLD: Duration = Duration::from_secs(5);
 /// These kinds resolve only after the longer time. A flapping link makes them come and go, and the log does not damp them.
 const UNSTEADY_KINDS: [&str; 2] = ["node-suspect", "node-isolated"];
 const UNSTEADY_HOLD: Duration = Duration::from_secs(60);
-/// A node in maintenance is reported only if it stays away for longer than a reboot takes.
+/// Maintenance raises these kinds, so they are reported only if they last longer than a reboot takes.
+const MAINTENANCE_KINDS: [&str; 2] = ["node-maintenance", "ceph-warning"];
 const MAINTENANCE_HOLD: Duration = Duration::from_secs(1_800);
 /// The least time between two notifications of a firing kind whose count has changed.
 const COUNT_UPDATE: Duration = Duration::from_secs(10);
@@ -95,7 +96,7 @@ impl Group {
             let (since, since_ms) = *self.changing.get_or_insert((now, at_ms));
             let hold = if !is_firing && UNSTEADY_KINDS.contains(&kind) {
                 UNSTEADY_HOLD
-            } else if is_firing && kind == "node-maintenance" {
+            } else if is_firing && MAINTENANCE_KINDS.contains(&kind) {
                 MAINTENANCE_HOLD
             } else {
                 HOLD
@@ -246,6 +247,8 @@ mod tests {
             ("node-lost", "", 100),
             ("node-lost", "disk-full", 5),
             ("node-maintenance", "disk-full", 1_800),
+            ("ceph-warning", "disk-full", 1_800),
+            ("ceph-failure", "disk-full", 5),
         ] {
             let (mut tracker, start) = (Tracker::default(), Instant::now());
             let first = (0..2_000).find(|&second| {

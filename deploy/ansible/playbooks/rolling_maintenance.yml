@@ -27,6 +27,7 @@
         node: "{{ baton_name }}"
         state: active
         failback: true
+        wait_for_recovery: true
         reason: rolling maintenance
         wait_timeout: 3600
       delegate_to: localhost

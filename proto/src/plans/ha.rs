@@ -34,6 +34,10 @@ pub fn ha_status(state: &ClusterState, observed: &Observed) -> HaStatusReply {
         one_loss_why_not: assessment.one_loss.unwrap_or_default(),
         tolerates_reserve: assessment.reserve.is_none(),
         reserve_why_not: assessment.reserve.unwrap_or_default(),
+        osd_reserve_mib: (observed.nodes.iter())
+            .filter(|(_, load)| load.osd_reserve_mib > 0)
+            .map(|(node, load)| (state.node_label(*node), load.osd_reserve_mib))
+            .collect(),
         failovers: state
             .scheduling
             .failovers
@@ -146,12 +150,15 @@ pub fn ha_simulation(
             || state.vms.get(vm).is_some_and(|vm| !vm.spec.failover)
     };
     let is_preempting = simulation.displaced.iter().any(|(_, to)| to.is_none());
+    let storage_problem = admission::storage_problem(state, observed, &lost);
     Ok(HaSimulateReply {
         nodes: lost.iter().map(|node| state.node_label(*node)).collect(),
         tolerated: simulation.quorum_lost.is_none()
             && simulation.vms.iter().all(is_fine)
+            && storage_problem.is_none()
             && !is_preempting,
         vms: lost_vms.chain(displaced).collect(),
         quorum_lost: simulation.quorum_lost.unwrap_or_default(),
+        storage_problem: storage_problem.unwrap_or_default(),
     })
 }

@@ -4,6 +4,19 @@ use session_store::{Result, StoreError};
 
 /// The base64 length of the shortest cephx key: a header of 12 bytes and a secret of 16.
 const KEY_LENGTH_MIN: usize = 40;
+/// The same with a secret of 32 bytes.
+const AES256K_KEY_LENGTH: usize = 60;
+
+/// The smallest capabilities with which everything works.
+const MONITOR_CAPABILITIES: &[&str] = &[
+    "profile rbd",
+    r#"allow command "osd blocklist" with blocklistop=rm"#,
+    // The rest matters only if Ceph runs on the cluster's own hosts.
+    r#"allow command "osd set-group" with flags=noout"#,
+    r#"allow command "osd unset-group" with flags=noout"#,
+    r#"allow command "config show" with key=osd_memory_target"#,
+    r#"allow command "mgr metadata""#,
+];
 
 /// A pool, and the client for it.
 #[derive(Clone)]
@@ -91,6 +104,12 @@ impl Settings {
         }
     }
 
+    /// Whether the key is complete, and of the type `aes256k`. Its first two bytes are then 2 and 0.
+    pub(crate) fn has_aes256k_key(&self) -> bool {
+        matches!(self.key.as_bytes(), [b'A', b'g', b'A'..=b'D', ..])
+            && self.key.len() >= AES256K_KEY_LENGTH
+    }
+
     /// Explains how to get a key with exactly the capabilities that the volume needs.
     ///
     /// The advice is always a new client. `ceph auth caps` would replace all capabilities of the current one, which may be
@@ -105,7 +124,7 @@ impl Settings {
             "" => String::new(),
             namespace => format!(" namespace={namespace}"),
         };
-        let monitor = r#"profile rbd, allow command "osd blocklist" with blocklistop=rm"#;
+        let monitor = MONITOR_CAPABILITIES.join(", ");
         format!(
             "create a client for this volume with `ceph auth get-or-create client.{name} mon '{monitor}' \
              osd 'profile rbd pool={}{namespace}' -o {name}.keyring`, and pass `--keyring {name}.keyring` to \

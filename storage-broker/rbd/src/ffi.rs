@@ -32,6 +32,9 @@ pub(crate) use object::{Change, Entries};
 /// The outcome of a call to Ceph.
 pub(crate) type Answer<T> = Result<T, Errno>;
 
+/// The outcome of a command. A failure includes Ceph's message.
+pub(crate) type Explained<T> = Result<T, (Errno, String)>;
+
 /// A positive error number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Errno(pub c_int);

@@ -22,6 +22,7 @@
 //! | `report` | A pool's capacity, and what the key may do |
 //! | `tidy` | Removes what ended sessions have left |
 //! | `session` | Implements the storage and its sessions |
+//! | `inquiry` | Questions about the Ceph cluster, and `noout` |
 
 mod blocklist;
 mod catalog;
@@ -33,6 +34,7 @@ mod disk_draft;
 mod eviction;
 mod ffi;
 mod index;
+mod inquiry;
 mod liveness;
 mod lock;
 mod private;
@@ -47,6 +49,7 @@ mod tidy;
 use std::sync::Arc;
 
 pub use config::RbdConfig;
+pub use inquiry::Inquirer;
 
 /// Returns the storage of a pool. Nothing connects yet.
 ///

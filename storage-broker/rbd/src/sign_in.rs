@@ -1,6 +1,7 @@
 //! Configures a librados client and connects it to the pool.
 
 use std::io::{ErrorKind, Read};
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
 use session_store::{Result, StoreError};
@@ -29,6 +30,11 @@ const OPTIONS: &[(&str, &str)] = &[
     ("objecter_tick_interval", "1"),
     ("objecter_timeout", "2"),
     ("ms_max_backoff", "1"),
+    // New maps come from one monitor. By default, a client waits 30 s for a monitor whose host has died, and then up to
+    // 30 s between searches for another. Its disks would stay blocked after those of other hosts have resumed.
+    ("mon_client_ping_interval", "1"),
+    ("mon_client_ping_timeout", "4"),
+    ("mon_client_hunt_interval_max_multiple", "1"),
     ("client_mount_timeout", "5"),
     ("rados_mon_op_timeout", "8"),
     // A write that timed out could still land.
@@ -52,6 +58,11 @@ const OPTIONS: &[(&str, &str)] = &[
 
 /// Connects. This blocks, for up to a minute if no monitor answers.
 pub(crate) fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
+    sign_in_with(settings, &[])
+}
+
+/// Like [`sign_in`], with options that override the usual ones.
+pub(crate) fn sign_in_with(settings: &Settings, options: &[(&str, &str)]) -> Result<Arc<Client>> {
     let library = Library::get().map_err(|error| StoreError::Invalid(error.to_string()))?;
     let mut cluster = Cluster::new(library, &settings.user).map_err(|error| {
         StoreError::Unavailable(format!("cannot create a Ceph client: {error}"))
@@ -63,7 +74,7 @@ pub(crate) fn sign_in(settings: &Settings) -> Result<Arc<Client>> {
     } else {
         own.push(("mon_host", monitors.as_str()));
     }
-    for (option, value) in OPTIONS.iter().chain(&own) {
+    for (option, value) in OPTIONS.iter().chain(&own).chain(options) {
         cluster.set(option, value).map_err(|error| {
             StoreError::Invalid(format!("librados refuses the option {option} ({error}): install librbd1 of Ceph 16 or later"))
         })?;
@@ -127,6 +138,15 @@ fn explain(settings: &Settings, error: Errno) -> StoreError {
         )),
         libc::ETIMEDOUT => unreachable(settings),
         libc::ENOENT if settings.monitors.is_empty() => no_monitors("neither it nor DNS names any"),
+        // librados has the same code for an unknown key type and for an unknown host name.
+        libc::EINVAL
+            if settings.has_aes256k_key() && settings.monitors.iter().all(|it| resolves(it)) =>
+        {
+            StoreError::Invalid(format!(
+                "the key of {user} has the type aes256k, which this node's Ceph library does not support: upgrade \
+                 librados2 and librbd1 to Ceph 19.2.6, or to 20.2.4 or later, and reboot the node"
+            ))
+        }
         libc::ENOENT | libc::EINVAL => StoreError::Unavailable(format!(
             "cannot connect to Ceph ({error}): check that the monitors' names resolve ({}) and that the key is complete",
             monitor_list(settings)
@@ -135,9 +155,36 @@ fn explain(settings: &Settings, error: Errno) -> StoreError {
     }
 }
 
+fn resolves(monitor: &str) -> bool {
+    let without_port = (monitor.trim_matches(['[', ']']), 0_u16);
+    monitor.to_socket_addrs().is_ok() || without_port.to_socket_addrs().is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::RbdConfig;
+
+    #[test]
+    fn a_refused_key_type_names_the_library() {
+        for (header, length, words) in [
+            ("AgAAAAAAAAAAACAA", 60, "aes256k"),
+            ("AgD/AAAAAAAAACAA", 60, "librados2"),
+            ("AgAAAAAAAAAAACAA", 40, "the key is complete"),
+            ("AQAAAAAAAAAAACAA", 60, "the key is complete"),
+        ] {
+            let settings = Settings::new(RbdConfig {
+                pool: "vms".into(),
+                namespace: String::new(),
+                monitors: vec!["127.0.0.1:3300".into(), "127.0.0.1".into(), "[::1]".into()],
+                user: "a".into(),
+                key: format!("{header:A<length$}"),
+                host_id: "a".into(),
+            });
+            let error = explain(&settings.unwrap(), Errno(libc::EINVAL));
+            assert!(error.to_string().contains(words), "{error}");
+        }
+    }
 
     #[test]
     fn each_fault_of_ceph_conf_has_its_own_message() {

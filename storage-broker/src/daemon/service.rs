@@ -274,6 +274,14 @@ impl Broker for BrokerService {
         read.await.map(Response::new)
     }
 
+    async fn ask_ceph(
+        &self,
+        request: Request<wire::AskCephRequest>,
+    ) -> Result<Response<wire::AskCephReply>, Status> {
+        let reply = volumes::ask_ceph(&self.luns, request.into_inner());
+        reply.await.map(Response::new)
+    }
+
     async fn relay(
         &self,
         request: Request<wire::RelayRequest>,

@@ -1,5 +1,6 @@
-//! Answers the requests that probe and adopt volumes.
+//! Answers the requests that probe and adopt volumes, and the questions for Ceph.
 
+use cluster_model::json;
 use proto::broker as wire;
 use storage_disk::store::{Adopted, Store, VolumeError, VolumeRef};
 use storage_disk::volume::{Identity, VolumeAddress};
@@ -74,6 +75,21 @@ pub(super) async fn probe(
         },
     };
     Ok(probe)
+}
+
+pub(super) async fn ask_ceph(
+    luns: &Luns,
+    request: wire::AskCephRequest,
+) -> Result<wire::AskCephReply, Status> {
+    let Ok(VolumeAddress::Session(url)) = request.url.parse::<VolumeAddress>() else {
+        return Err(Status::invalid_argument("the volume is not a Ceph pool"));
+    };
+    let question = json::decode(&request.request).map_err(|error| {
+        Status::invalid_argument(format!("cannot parse the request for Ceph: {error}"))
+    })?;
+    let answer = luns.session_server(&url)?.ask_ceph(question).await;
+    let answer = json::encode(&answer).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(wire::AskCephReply { answer })
 }
 
 pub(super) async fn adopt(

@@ -107,7 +107,11 @@ impl Luns {
 
         let mut attached = self.attached.lock().await;
         let (address, served) = (url.to_string(), &mut attached.accounts);
-        if served.get(&address).is_none_or(|it| it.listed.is_none()) {
+        if let Some(listed) = served.get(&address).filter(|it| it.listed.is_some()) {
+            if request.writes {
+                listed.server.expect_key_of(&server);
+            }
+        } else {
             let entry = Entry {
                 server,
                 ticket: served

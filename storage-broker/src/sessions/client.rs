@@ -9,6 +9,7 @@ use std::io;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cluster_model::Token;
@@ -39,6 +40,8 @@ const PENDING_KIB_MAX: u32 = 64 << 10;
 const REQUEST_KIB: u32 = 128;
 /// The limit on one connection's files and drafts. The broker's operations use one or two.
 const FILES_MAX: usize = 64;
+/// Well below the silence after which a monitor closes its connection.
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 type Result<T> = std::result::Result<T, Failure>;
 
@@ -73,7 +76,11 @@ struct Known {
     reader: tokio::sync::Mutex<Option<Arc<dyn File>>>,
 }
 
-pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<()> {
+pub(super) async fn serve(
+    shared: Arc<Shared>,
+    channel: Channel,
+    outlasts_outages: bool,
+) -> io::Result<()> {
     let client = Arc::new(Client {
         shared,
         opened: OnceLock::new(),
@@ -84,9 +91,9 @@ pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<(
     let (input, output, buffers) = (channel.input, channel.output, channel.buffers);
     let (replies, queue) = mpsc::unbounded_channel::<Frame<Reply, Data>>();
     let mut reads = JoinSet::new();
+    let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
     let receive = async {
         let mut input = BufReader::with_capacity(16 << 10, input);
-        let room = Arc::new(Semaphore::new(PENDING_KIB_MAX as usize));
         loop {
             let frame = wire::read_message::<Request>(&mut input, REQUEST_BYTES_MAX).await?;
             let window = buffers.window_of(&frame)?;
@@ -136,6 +143,7 @@ pub(super) async fn serve(shared: Arc<Shared>, channel: Channel) -> io::Result<(
     };
     tokio::select! {
         ended = receive => ended,
+        () = client.report_waits(&room, &replies), if outlasts_outages => Ok(()),
         ended = wire::send_frames(output, queue) => ended,
     }
 }
@@ -181,6 +189,27 @@ impl Known {
 }
 
 impl Client {
+    /// Tells the owner of an open disk that its requests are still in progress. It would otherwise take a storage outage
+    /// for a hung broker, and reconnect at the cost of a re-key. Never returns.
+    async fn report_waits(
+        &self,
+        room: &Semaphore,
+        replies: &mpsc::UnboundedSender<Frame<Reply, Data>>,
+    ) {
+        let unsent = Arc::new(Semaphore::new(1));
+        while let Ok(permit) = unsent.clone().acquire_owned().await {
+            tokio::time::sleep(WAIT_REPORT_INTERVAL).await;
+            let has_requests = room.available_permits() < PENDING_KIB_MAX as usize;
+            if has_requests && self.is_guest.load(Ordering::Relaxed) {
+                let _ = replies.send(Frame {
+                    id: wire::PROGRESS_ID,
+                    message: Err(Failure::Unavailable("waiting for the storage".into())),
+                    data: Data(Bytes::new(), permit),
+                });
+            }
+        }
+    }
+
     async fn session(&self, purpose: Purpose) -> Result<Arc<dyn Session>> {
         let signed_in = self.shared.pool.session(purpose).await;
         Ok(signed_in.map_err(failure)?.session)
@@ -267,8 +296,8 @@ impl Client {
                 let (info, known) = self.lookup(&name).await?.ok_or(Failure::NotFound)?;
                 let known = self.opened.get_or_init(|| known);
                 if is_guest {
-                    self.is_guest.store(true, Ordering::Relaxed);
                     known.writer()?.prepare(token).await?;
+                    self.is_guest.store(true, Ordering::Relaxed);
                 }
                 return Ok(Answer::Files(vec![info]));
             }

@@ -15,6 +15,7 @@ use super::drain_text::{
     drain_line, each_plan, limited_waits, moves_table, plan_text, progress_text, retry_text,
     wait_text,
 };
+use super::storage_wait;
 use crate::client::{CliError, Connection, exit};
 use crate::commands::remote::moves::{self, MappingArgs};
 use crate::output::{self, Format};
@@ -73,6 +74,9 @@ pub(super) struct DrainOptions {
         requires = "deadline"
     )]
     on_deadline: OnDeadline,
+    /// Continue even if the storage that the node serves cannot spare it. Powering it off can then block guests' disks.
+    #[arg(long)]
+    pub(super) skip_storage_check: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -202,6 +206,17 @@ async fn follow_drains(
     for node in nodes {
         statuses.push(watch_drain(connection, &node, args.options.timeout(c)).await?);
     }
+    let checks_storage = !args.options.skip_storage_check;
+    if checks_storage {
+        for status in &mut statuses {
+            let node = status.node.clone();
+            let waiting = storage_wait::for_consent(connection, status.clone(), c.timeout);
+            *status = output::unless_interrupted(waiting, || {
+                format!("{node} is drained, but the storage may need it; see: clusterctl node show {node}")
+            })
+            .await?;
+        }
+    }
     let text = statuses
         .iter()
         .map(drain_line)
@@ -217,10 +232,15 @@ async fn follow_drains(
             .filter(|status| status.state() == state)
             .count()
     };
+    let objection = statuses.iter().find_map(storage_wait::objection);
     Ok(
         match (count(DrainState::Drained), count(DrainState::Incomplete)) {
             (drained, incomplete) if drained + incomplete < statuses.len() => ExitCode::FAILURE,
-            (_, 0) => ExitCode::SUCCESS,
+            (_, 0) => match objection.filter(|_| checks_storage) {
+                None => ExitCode::SUCCESS,
+                Some(storage) if storage.needs_action => ExitCode::from(exit::IN_PART),
+                Some(_) => ExitCode::from(exit::TIMED_OUT),
+            },
             _ => ExitCode::from(exit::IN_PART),
         },
     )

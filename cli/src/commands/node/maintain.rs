@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::drain::{DrainOptions, preview, warn, watch_drain};
 use super::drain_text::{drain_line, plan_text};
-use super::{list, named};
+use super::{list, named, storage_wait};
 use crate::client::{CliError, Connection, Server};
 use crate::{Context, output};
 
@@ -46,6 +46,9 @@ pub struct MaintainArgs {
     /// The command reboots the node: wait until the node has booted again.
     #[arg(long)]
     reboot: bool,
+    /// Take the next node without waiting for Ceph to recover from this one's absence.
+    #[arg(long)]
+    no_recovery_wait: bool,
     #[command(flatten)]
     drain: DrainOptions,
 }
@@ -178,6 +181,9 @@ impl Maintenance<'_> {
             Ok(has_booted && node.state() == NodeState::Drained && node.lease_slack_ms > 0)
         })
         .await?;
+        if !self.args.no_recovery_wait {
+            storage_wait::for_recovery(connection, self.name, self.c.timeout).await?;
+        }
         let mut not_returned = Vec::new();
         if named(&list(connection).await?, self.name)?.cordoned {
             eprintln!("✔ {} is back, and stays cordoned", self.name);
@@ -213,11 +219,26 @@ impl Maintenance<'_> {
                 ..request
             })
             .await?;
-        let status = watch_drain(connection, self.name, self.args.drain.timeout(self.c)).await?;
+        let mut status =
+            watch_drain(connection, self.name, self.args.drain.timeout(self.c)).await?;
+        let checks_storage = !self.args.drain.skip_storage_check;
+        if checks_storage {
+            status = storage_wait::for_consent(connection, status, self.c.timeout).await?;
+        }
         if status.state() != DrainState::Drained {
             return Err(CliError::local(drain_line(&status)));
         }
-        if !status.power_off.is_empty() && !self.c.yes {
+        let objection = storage_wait::objection(&status);
+        if let Some(storage) = objection.filter(|_| checks_storage) {
+            let message = format!("{}; --skip-storage-check accepts that", storage.problem);
+            return Err(if storage.needs_action {
+                CliError::local(message)
+            } else {
+                CliError::timed_out(message)
+            });
+        }
+        let needs_vote = status.power_off != objection.map_or("", |it| it.problem.as_str());
+        if needs_vote && !self.c.yes {
             return Err(CliError::local(format!(
                 "{}; --yes accepts that",
                 status.power_off

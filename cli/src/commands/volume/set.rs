@@ -21,7 +21,7 @@ pub(crate) struct Args {
     name: String,
     /// The new location, in the format of `volume add`. The volume's VMs must be stopped. An SMB or RBD
     /// volume needs its credentials again.
-    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes"])]
+    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes", "served_by", "external"])]
     url: Option<String>,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.
@@ -36,6 +36,12 @@ pub(crate) struct Args {
     /// Attach the volume to all nodes, including future ones.
     #[arg(long, conflicts_with = "url")]
     all_nodes: bool,
+    /// Comma-separated nodes whose hosts serve the volume, such as an NFS server. Ceph reports those of an RBD pool.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with_all = ["url", "external"])]
+    served_by: Vec<String>,
+    /// Record that no node serves the volume.
+    #[arg(long, conflicts_with = "url")]
+    external: bool,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -54,6 +60,8 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         mount_in_clear: args.mount_in_clear,
         nodes: args.nodes,
         all_nodes: args.all_nodes,
+        served_by: args.served_by,
+        external: args.external,
     };
     let view = c.connect().await?.api.volume_set(request).await?;
     print_fence(c, &view.into_inner())?;

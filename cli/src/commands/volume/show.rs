@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cluster_model::VolumeKind;
-use proto::admin::{VmView, VolumeListRequest, VolumeView};
+use proto::admin::{StorageServer, VmView, VolumeListRequest, VolumeView};
 use user_text::escape;
 
 use crate::Context;
@@ -41,11 +41,65 @@ fn describe(volume: &VolumeView, vms: &[VmView]) -> String {
     let labels = COLUMNS.into_iter().map(str::to_lowercase);
     let mut facts: Vec<(String, String)> = labels.zip(row(volume)).collect();
     facts.push(("uuid".into(), volume.uuid.clone()));
+    facts.extend(storage_facts(volume));
     facts.push(("VMs".into(), users.join(", ")));
     facts.extend(volume.report.lines().map(|it| ("note".into(), it.into())));
     let known = facts.iter().filter(|(_, value)| !value.is_empty());
     let lines = known.map(|(label, value)| format!("{label:13}{}", escape::line(value)));
     lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Labels the nodes that serve a volume, Ceph's state, and the limits of its key.
+pub(super) fn storage_facts(volume: &VolumeView) -> Vec<(String, String)> {
+    let mut facts: Vec<(String, String)> = Vec::new();
+    for server in &volume.served_by {
+        facts.push(("served by".into(), with_daemons(&server.node, server)));
+    }
+    if let Some(ceph) = &volume.ceph {
+        let mut add = |label: &str, value: String| facts.push((label.into(), value));
+        if !ceph.health.is_empty() {
+            add("health", ceph.health.clone());
+        }
+        for check in &ceph.health_checks {
+            add("check", check.clone());
+        }
+        let (clean, all) = (ceph.clean_placement_groups, ceph.placement_groups);
+        if clean < all {
+            add(
+                "recovery",
+                format!("{clean} of {all} placement groups are clean"),
+            );
+        }
+        if ceph.copies > 0 {
+            add(
+                "copies",
+                format!("{}, of which I/O needs {}", ceph.copies, ceph.copies_min),
+            );
+        }
+        if !ceph.warning.is_empty() {
+            add("warning", ceph.warning.clone());
+        }
+    }
+    if !volume.key_limits.is_empty() {
+        let limits = volume.key_limits.join("; ");
+        let note =
+            format!("with this key, Baton cannot: {limits}. The Ceph guide lists the capabilities");
+        facts.push(("note".into(), note));
+    }
+    facts
+}
+
+/// Formats a node's or volume's name with the Ceph daemons: `n1 (mon.a, osd.0 down; noout)`.
+pub(crate) fn with_daemons(name: &str, server: &StorageServer) -> String {
+    if server.daemons.is_empty() {
+        return name.to_owned();
+    }
+    let daemons = server.daemons.iter().map(|it| {
+        let is_down = server.daemons_down.contains(it);
+        format!("{it}{}", if is_down { " down" } else { "" })
+    });
+    let noout = if server.noout { "; noout" } else { "" };
+    format!("{name} ({}{noout})", daemons.collect::<Vec<_>>().join(", "))
 }
 
 pub(super) fn yes_or_no(yes: bool) -> &'static str {
@@ -103,6 +157,37 @@ mod tests {
     use proto::admin::LeaseView;
 
     use super::*;
+
+    #[test]
+    fn a_pool_is_shown_with_its_daemons_and_the_limits_of_its_key() {
+        let server = StorageServer {
+            node: "n1".into(),
+            daemons: vec!["mon.a".into(), "osd.0".into()],
+            daemons_down: vec!["osd.0".into()],
+            noout: true,
+            ..StorageServer::default()
+        };
+        let volume = VolumeView {
+            served_by: vec![server],
+            ceph: Some(proto::admin::CephStatus {
+                health_checks: vec!["1 osds\x1b down".into()],
+                warning: "too few copies".into(),
+                ..Default::default()
+            }),
+            key_limits: vec!["locate the managers".into()],
+            ..VolumeView::default()
+        };
+        let text = describe(&volume, &[]);
+        assert!(!text.contains('\x1b'));
+        for part in [
+            "check        1 osds",
+            "warning      too few copies",
+            "served by    n1 (mon.a, osd.0 down; noout)",
+            "Baton cannot: locate the managers",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
 
     #[test]
     fn a_volume_is_shown_with_its_vms() {

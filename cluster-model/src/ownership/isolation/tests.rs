@@ -144,6 +144,15 @@ fn vms_stay_while_their_storage_cannot_be_read() {
 }
 
 #[test]
+fn reads_do_not_pause_while_a_failover_waits_for_them() {
+    let mut scene = Scene::new(FenceClass::GidToken);
+    scene.lose();
+    assert_eq!(scene.outcome(), (false, [true, true]));
+    assert_eq!(read_pause_ms(&scene.world.state, NODE), None);
+    assert!(read_pause_ms(&isolated().world.state, NODE).is_some());
+}
+
+#[test]
 fn new_leader_waits_for_its_own_observations() {
     let mut scene = isolated();
     scene.watch = HeartbeatWatch::default();

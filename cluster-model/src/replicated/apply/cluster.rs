@@ -172,6 +172,9 @@ impl ClusterState {
                 .redirected
                 .retain(|from, way| *from != node && way.through != node);
         }
+        for servers in self.volume_servers.values_mut() {
+            std::sync::Arc::make_mut(servers).nodes.remove(&node);
+        }
         self.forget_home(node);
         self.leave_copies_on(entry, node);
         self.trust

@@ -55,6 +55,8 @@ impl ClusterState {
             known.home = known.home.or(Some(node));
         }
         self.node_mut(node)?.duty = MaintenanceState::Draining;
+        let earlier = self.drains.get(&node).map(Drain::turn);
+        let first_since = earlier.filter(|_| self.serves_storage(node));
         self.drains.insert(
             node,
             Drain {
@@ -71,6 +73,7 @@ impl ClusterState {
                 with_storage,
                 deadline: None,
                 by_node: false,
+                first_since,
             },
         );
         self.abort_incoming(entry, node, None, &text!(NodeBeingDrained, name));
@@ -210,7 +213,7 @@ impl ClusterState {
                 Severity::Info,
                 vec![Object::Node(node)],
                 "drain.done",
-                match quorum::may_power_off(self, node) {
+                match self.is_dispensable(node) {
                     Ok(()) => text!(Drained, name, summary = self.drain_summary(&machines)),
                     Err(why) => text!(
                         DrainedButNeeded,
@@ -236,6 +239,19 @@ impl ClusterState {
             );
         }
         Ok(Outcome::Nothing)
+    }
+
+    /// Never true below the level that records the servers, so older entries replay unchanged.
+    fn serves_storage(&self, node: NodeId) -> bool {
+        self.volumes_served_by(node).next().is_some()
+    }
+
+    /// Checks that the log alone shows a power-off to be safe. The storage's answer can change at any time.
+    fn is_dispensable(&self, node: NodeId) -> Result<(), String> {
+        if self.serves_storage(node) {
+            return Err(text!(DrainedServesStorage, name = self.node_label(node)));
+        }
+        quorum::may_power_off(self, node)
     }
 
     /// Counts the drained VMs that migrated, stopped or await a node.

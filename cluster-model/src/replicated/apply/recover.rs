@@ -61,6 +61,7 @@ impl ClusterState {
             self.abort_migrations_of(entry, node, text!(ClusterWasRecovered));
             self.revoke_vms_of(entry, node, OwnershipCause::NodeLost)?;
             if heir.is_some() || gone.contains(&node) {
+                self.warn_of_forgotten_server(entry, node);
                 self.forget_node(entry, node);
             }
         }

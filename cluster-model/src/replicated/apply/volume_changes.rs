@@ -28,6 +28,9 @@ impl ClusterState {
         };
         match change {
             VolumeChange::SetNodes { nodes } => self.set_volume_nodes(entry, &known, nodes),
+            VolumeChange::SetServers { nodes } => self.set_servers(entry, &known, nodes),
+            VolumeChange::CephFound { servers } => self.record_ceph(entry, &known, servers),
+            VolumeChange::Noout { flag, set } => self.record_noout(entry, &known, flag, *set),
             VolumeChange::AdoptImage {
                 name,
                 kind,

@@ -248,6 +248,8 @@ impl ClusterState {
         self.volumes.remove(&volume);
         self.luns.remove(&volume);
         self.accounts.remove(&volume);
+        self.volume_servers.remove(&volume);
+        self.abandon_noout_flags(entry);
         self.remotes.shares.remove(&volume);
         let mut left = self.forget_files_on(volume).unwrap_or_default();
         self.release_retired_images(entry);

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, Name, NodeId, SnapshotId, Token, VmId};
 use crate::replicated::state::operations::NewVm;
-use crate::replicated::state::{FoundSnapshots, ImageFault, ImageKind, Snapshot};
+use crate::replicated::state::{
+    FoundSnapshots, ImageFault, ImageKind, NooutFlag, Snapshot, VolumeServers,
+};
 use crate::replicated::trust::Sha256;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,6 +16,12 @@ use crate::replicated::trust::Sha256;
 pub enum VolumeChange {
     /// Replaces the nodes that reach the volume. An empty set means all.
     SetNodes { nodes: BTreeSet<NodeId> },
+    /// Replaces the nodes that serve a volume other than an RBD pool.
+    SetServers { nodes: BTreeSet<NodeId> },
+    /// Reports where the daemons of an RBD pool run.
+    CephFound { servers: VolumeServers },
+    /// Records a flag before Baton sets it, or forgets it after Baton has cleared it.
+    Noout { flag: NooutFlag, set: bool },
     /// Registers a file as the image that its record describes.
     AdoptImage {
         name: Name,

@@ -8,8 +8,8 @@ use crate::replicated::command::{
     VolumeChange,
 };
 use crate::replicated::state::{
-    Account, Comparison, DiskChanges, FoundSnapshots, ImageFault, LunFileId, Mail, MailSecurity,
-    SignInMethod, VolumeKind,
+    Account, Comparison, DiskChanges, FoundSnapshots, HostDaemons, HostedOsd, ImageFault,
+    LunFileId, Mail, MailSecurity, NooutFlag, SignInMethod, VolumeKind, VolumeServers,
 };
 
 levels! {
@@ -110,12 +110,19 @@ levels! {
     struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed, backings = FILE_RECORDS }
     enum VolumeChange {
         SetNodes { nodes } = FILE_RECORDS,
+        SetServers { nodes } = VOLUME_SERVERS,
+        CephFound { servers } = VOLUME_SERVERS,
+        Noout { flag, set } = VOLUME_SERVERS,
         AdoptImage { name, kind, path, size_bytes, token, checksum } = FILE_RECORDS,
         ImageChecked { token, fault } = FILE_RECORDS,
         ForgetMap { disk } = FILE_RECORDS,
         SnapshotsFound { vm, as_of, found } = FILE_RECORDS,
         RecoverVm { vm, snapshots, reverts_to, revert_begun, resumes_from } = FILE_RECORDS,
     }
+    struct VolumeServers = VOLUME_SERVERS { fsid, nodes }
+    struct HostDaemons = VOLUME_SERVERS { monitors, managers, osds }
+    struct HostedOsd = VOLUME_SERVERS { crush_host, memory_target_mib }
+    struct NooutFlag = VOLUME_SERVERS { fsid, crush_host, node }
     struct FoundSnapshots = FILE_RECORDS { snapshots, reverts_to, revert_begun, is_unclaimed }
     enum ImageFault { Missing = FILE_RECORDS, Damaged = FILE_RECORDS }
     struct DiskChanges = COMPARED_RECORDS { added, removed }

@@ -353,6 +353,9 @@ pub struct Drain {
     /// Whether the node began the drain itself, for the shutdown of its host, and may therefore end it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_node: bool,
+    /// On a node that serves storage, the start of the first drain that this one repeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_since: Option<LogIndex>,
 }
 
 /// A drain's time limit.
@@ -388,6 +391,11 @@ impl Failback {
 }
 
 impl Drain {
+    /// Orders the hosts that want to stop. A repeated drain keeps its turn, because its host may already be stopping.
+    pub(crate) fn turn(&self) -> LogIndex {
+        self.first_since.unwrap_or(self.since)
+    }
+
     /// Returns the storage option for the drain's migrations.
     pub fn storage(&self) -> Option<StorageMove> {
         self.with_storage.then(StorageMove::default)

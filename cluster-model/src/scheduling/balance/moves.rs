@@ -64,6 +64,7 @@ impl<'s> Balancer<'s> {
         let present = Fleet::new(state, observed, Count::Open);
         let mut future = present.clone();
         future.finish_moves();
+        future.reserve_osd_memory();
         future
             .hosts
             .iter_mut()

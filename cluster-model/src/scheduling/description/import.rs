@@ -18,6 +18,7 @@ use crate::replicated::state::{
 };
 use crate::scheduling::fleet::{NodeLoad, Observed, permille};
 use crate::scheduling::history::CpuEstimate;
+use crate::scheduling::redundancy::Redundancy;
 
 const NODES_MAX: usize = 1_000;
 const VMS_MAX: usize = 100_000;
@@ -39,7 +40,7 @@ pub enum DescriptionError {
     /// A name refers to nothing.
     #[error("`{user}` names the unknown {kind} `{name}`")]
     Unknown {
-        /// The VM or rule that uses the name.
+        /// The VM, rule or volume that uses the name.
         user: Name,
         /// `node` or `VM`.
         kind: &'static str,
@@ -187,6 +188,27 @@ impl Description {
                     ..NodeLoad::default()
                 },
             );
+        }
+        for described in self.nodes.iter().filter(|it| it.osd_reserve_mib > 0) {
+            let load = observed.nodes.entry(node_ids[&described.name]).or_default();
+            load.osd_reserve_mib = described.osd_reserve_mib;
+        }
+        for described in &self.storage {
+            let (mut members, mut spare) = (Vec::new(), described.spare);
+            for names in &described.members {
+                let nodes = resolve(&node_ids, (&described.volume, "node"), names)?;
+                if (nodes.iter()).any(|it| state.nodes[it].liveness == Liveness::Lost) {
+                    spare = spare.saturating_sub(1);
+                } else {
+                    members.push(nodes);
+                }
+            }
+            observed.described_storage.push(Redundancy {
+                volume: described.volume.to_string(),
+                members,
+                spare,
+                reason: "too few of the nodes that serve it would remain".into(),
+            });
         }
         for rule in &self.rules {
             let general = GeneralRule {

@@ -18,6 +18,7 @@ messages! {
     DrainServesMemory(vm) "still serves memory to {vm} after a post-copy migration"
     Drained(name, summary) "{name} is drained and safe to power off; {summary}"
     DrainedButNeeded(name, summary, why) "{name} is drained, {summary}; {why}"
+    DrainedServesStorage(name) "it serves storage, so check its status before you power it off; see: clusterctl node show {name}"
     DrainIncomplete(name, vms) "{name} still runs {vms} that cannot be moved"
     DrainMoved(vms) "{vms} moved"
     DrainStopped(stopped) ", {stopped} stopped meanwhile"

@@ -251,6 +251,18 @@ messages! {
     DiskMayExist(path, volume)
         "{path} on {volume} may have been created after the state from which the cluster was recovered; start the VM once, or run: clusterctl cluster upgrade finalize"
 
+    // apply/volume_servers.rs
+    CephReportsServers(name) "{name} is an RBD pool, so Ceph reports the nodes that serve it"
+    NotInThatCeph(name) "{name} is not a pool of that Ceph cluster"
+    VolumeServedBy(name, nodes) "{name} is served by {nodes}"
+    VolumeServedByNone(name) "{name} is no longer served by a node"
+    VolumeServerForgotten(name, host)
+        "{name} was served by {host}; once that host is a node again, name it as the volume's server, so that drains check it"
+    NooutSet(host) "setting noout on Ceph host {host} for its maintenance"
+    NooutEnded(host) "Baton no longer holds noout on Ceph host {host}"
+    NooutAbandoned(host)
+        "no volume uses the Ceph cluster of host {host} any more; if its noout flag is still set, run: ceph osd unset-group noout {host}"
+
     // apply/volumes.rs
     VolumeReattached(volume) "{volume} was reattached with its disks"
     StorageTaken(name, url) "volume `{name}` already uses this storage ({url})"

@@ -5,7 +5,7 @@ import { useQuery } from "../api/query";
 import { cluster } from "../api/state";
 import type { Schema } from "../api/types";
 import { clusterctl } from "../lib/command";
-import { capitalize, count, dateTime, label, list } from "../lib/format";
+import { capitalize, count, dateTime, label, list, mebibytes } from "../lib/format";
 import { parseTimeout } from "../lib/parse";
 import { href } from "../lib/router";
 import { Badge, Time } from "../ui/badge";
@@ -86,6 +86,7 @@ export default function HighAvailability() {
 function Tolerance({ status }: { status: Status }) {
   const { armed, tolerates_one_loss, tolerates_reserve, pending_nodes } = status;
   const reasons = new Set([status.one_loss_why_not, status.reserve_why_not].filter(Boolean));
+  const osdReserves = Object.entries(status.osd_reserve_mib).map(([node, mib]) => `${mebibytes(mib)} on ${node}`);
   return (
     <>
       <div class="stats">
@@ -122,6 +123,7 @@ function Tolerance({ status }: { status: Status }) {
           {capitalize(reason)}
         </Notice>
       ))}
+      {osdReserves.length > 0 && <p class="muted">Memory reserved for Ceph's OSDs: {list(osdReserves)}</p>}
       {pending_nodes.length > 0 && (
         <Notice tone="warn">
           Not {armed ? "armed" : "disarmed"} yet: {list(pending_nodes)}

@@ -11,6 +11,7 @@ import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { type Volume, VolumeActions } from "./storage/actions";
 import { AddVolumeDialog } from "./storage/add";
+import { CephHealth } from "./storage/ceph";
 import { Fencing, VolumePage } from "./storage/detail";
 import { Leases } from "./storage/leases";
 import { Trash } from "./storage/trash";
@@ -18,7 +19,15 @@ import { Usage } from "./storage/usage";
 
 const COLUMNS: Column<Volume>[] = [
   { title: "Name", value: ({ name }) => name, cell: ({ name }) => <ObjectLink kind="volume" name={name} /> },
-  { title: "State", value: ({ state }) => state, cell: ({ state }) => <StateBadge state={state} /> },
+  {
+    title: "State",
+    value: ({ state }) => state,
+    cell: (row) => (
+      <>
+        <StateBadge state={row.state} /> <CephHealth volume={row} />
+      </>
+    ),
+  },
   { title: "Location", kind: "text", cell: ({ url }) => <code>{url}</code> },
   {
     title: "Used",

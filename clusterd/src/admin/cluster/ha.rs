@@ -14,7 +14,7 @@ use proto::plans;
 use tonic::{Code, Status};
 
 use crate::admin::error::{invalid, status};
-use crate::admin::node_backend::observed_health;
+use crate::admin::node_backend::{observed_health, observed_storage};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change};
 use crate::admin::soft_state::SoftState;
@@ -46,6 +46,20 @@ impl AdminService {
             && let Some(health) = observed_health(&node).await
         {
             (observed.nodes, observed.isolated) = (health.nodes, health.isolated);
+            observed.ceph = health.ceph;
+        }
+        observed
+    }
+
+    /// Adds Ceph's reports and the memory of its OSDs, as far as the leader answers.
+    pub(in crate::admin) async fn with_hosted_storage(&self, mut observed: Observed) -> Observed {
+        if let Ok(node) = self.backend.node()
+            && let Some(health) = observed_storage(&node).await
+        {
+            for (id, load) in health.nodes {
+                observed.nodes.entry(id).or_default().osd_reserve_mib = load.osd_reserve_mib;
+            }
+            observed.ceph = health.ceph;
         }
         observed
     }
@@ -136,6 +150,7 @@ impl AdminService {
             )));
         }
         let observed = self.backend.soft_of(&[]).await.observed();
+        let observed = self.with_hosted_storage(observed).await;
         self.plan(move |state| plans::capacity(state, &observed, request.vcpus, request.memory_mib))
             .await
     }

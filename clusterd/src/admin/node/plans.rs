@@ -10,6 +10,7 @@ use proto::admin::{
 use proto::plans;
 use tonic::Status;
 
+use super::storage;
 use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named, parse_change};
@@ -55,7 +56,7 @@ impl AdminService {
                 deadline,
             }),
         };
-        let planned = nodes.clone();
+        let (planned, suspect) = (nodes.clone(), observed.silent.clone());
         let plans = self
             .plan(move |state| plans::drain_plans(state, &observed, &planned, with_storage))
             .await?;
@@ -65,6 +66,15 @@ impl AdminService {
             plan.warnings
                 .extend(warnings.into_iter().chain(stranded_warning(&state, *node)));
             plan.started = !request.dry_run;
+            plan.storage = if request.dry_run {
+                self.check_storage(&state, *node, &suspect, &nodes).await
+            } else {
+                storage::unchecked(&state, *node)
+            };
+            storage::add_problem(&mut plan.power_off, plan.storage.as_ref());
+            if let Some(storage) = &mut plan.storage {
+                plan.warnings.append(&mut storage.warnings);
+            }
         }
         drop(state);
         if !request.dry_run {

@@ -10,6 +10,7 @@ use tonic::Status;
 use super::{RemotesService, peer_named, refused};
 use crate::admin::error::invalid;
 use crate::admin::service::{name, node_named, parse_change, volume_named};
+use crate::admin::storage::servers;
 use crate::admin::storage::volume_security::Security;
 use crate::admin::storage::volumes::{broker_failed, check_probe};
 use crate::admin::{Principal, views};
@@ -80,6 +81,7 @@ impl RemotesService {
             .find_map(|it| settle(it.tls_ca.as_deref()?).ok());
         let security = inherited.map_or_else(|| settle(&request.tls_ca), Ok);
         let security = security.map_err(|error| invalid(error.to_string()))?;
+        servers::check(&state, &security.url, &request.served_by)?;
         let not_shared = || {
             refused(format!(
                 "{remote} does not share {} with this cluster; run there: clusterctl volume share VOLUME --with NAME",
@@ -154,11 +156,15 @@ impl RemotesService {
                 if let Some(account) = &account {
                     self.admin.record_account(&change, id, account).await?;
                 }
+                self.admin
+                    .record_servers(&change, id, &request.served_by)
+                    .await?;
             }
         }
-        Ok(VolumeView {
+        let view = VolumeView {
             free_bytes: probe.free_bytes,
             ..views::volume(&self.admin.state(), &volume)
-        })
+        };
+        Ok(self.admin.with_new_key(view).await)
     }
 }

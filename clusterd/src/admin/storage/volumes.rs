@@ -29,6 +29,7 @@ use super::credentials;
 use super::forwarding::forwarded;
 use super::images;
 use super::owners::unreadable;
+use super::servers;
 use super::volume_security::Security;
 use crate::admin::error::{invalid, status};
 use crate::admin::principal::Principal;
@@ -56,9 +57,11 @@ impl AdminService {
             {
                 self.record_account(&change, id, &account).await?;
             }
-            return Ok(
-                known.map_or_else(VolumeView::default, |volume| views::volume(&state, volume))
-            );
+            let Some(volume) = known else {
+                return Ok(VolumeView::default());
+            };
+            self.record_servers(&change, id, &request.served_by).await?;
+            return Ok(views::volume(&self.state(), volume));
         }
         let volume_name = name(&request.name)?;
         let cluster = state
@@ -87,6 +90,7 @@ impl AdminService {
                 "mount-in-clear requires TLS (`--tls-ca`); without TLS, all traffic is already unencrypted",
             ));
         }
+        servers::check(&state, &security.url, &request.served_by)?;
         let tls_ca = security.authority.clone().unwrap_or_default();
         let broker = self.backend.broker()?;
         let account = self
@@ -124,7 +128,7 @@ impl AdminService {
             ..VolumeView::default()
         };
         if request.dry_run {
-            return Ok(view);
+            return Ok(self.with_new_key(view).await);
         }
         let adopted = broker
             .adopt_volume(AdoptVolumeRequest {
@@ -173,7 +177,10 @@ impl AdminService {
             self.record_account(&change, *id, account).await?;
         }
         let report = match outcome {
-            Outcome::Volume(id) => self.finish_lun(&change, id, adopted.report).await?,
+            Outcome::Volume(id) => {
+                self.record_servers(&change, id, &request.served_by).await?;
+                self.finish_lun(&change, id, adopted.report).await?
+            }
             _ => adopted.report,
         };
         if let Outcome::Volume(id) = outcome
@@ -191,7 +198,7 @@ impl AdminService {
             "" => report,
             notices => format!("{}\n{notices}", report.trim_end()),
         };
-        Ok(view)
+        Ok(self.with_new_key(view).await)
     }
 
     /// Retests a volume's fence.
@@ -298,8 +305,16 @@ impl AdminService {
                 view
             }
         });
+        let probed = futures::future::join_all(views);
+        let (mut volumes, ceph) = tokio::join!(probed, self.ceph_reports());
+        for (id, view) in state.volumes.keys().zip(&mut volumes) {
+            if let Some(observation) = ceph.get(id) {
+                view.served_by = views::servers::of_volume(&state, &ceph, *id);
+                servers::describe_ceph(view, observation);
+            }
+        }
         Ok(VolumeListReply {
-            volumes: futures::future::join_all(views).await,
+            volumes,
             owner_uid: cluster.broker_uid,
         })
     }
@@ -324,6 +339,7 @@ impl AdminService {
             let message = format!("volume `{}` is in use by {}; {advice}", known.name, vm.name);
             return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
         }
+        self.clear_orphaned_noout(volume).await?;
         let (index, _) = self
             .propose(&change, Command::RemoveVolume { volume })
             .await?;

@@ -41,6 +41,7 @@ pub fn node(
         state: state_in(state, node, suspect).into(),
         cordoned: node.cordoned,
         links: Vec::new(),
+        storage: Vec::new(),
         leader: leader == Some(node.id),
         vms: u32::try_from(state.owned_by(node.id).count()).unwrap_or(u32::MAX),
         cpus: node.facts.cpus,

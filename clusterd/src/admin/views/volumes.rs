@@ -45,6 +45,9 @@ pub fn volume(state: &ClusterState, volume: &Volume) -> VolumeView {
             .map(|&node| state.node_label(node))
             .collect(),
         report: String::new(),
+        served_by: super::servers::of_volume(state, &Default::default(), volume.id),
+        key_limits: Vec::new(),
+        ceph: None,
         uuid: volume.uuid.clone(),
         tls: volume.tls_ca.is_some(),
         redirected: volume

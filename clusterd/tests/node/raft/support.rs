@@ -153,6 +153,13 @@ impl Peer for LogPeer {
         Err(Status::unimplemented("this peer has only a log"))
     }
 
+    async fn relay_ceph(
+        &self,
+        _: Request<proto::peer::RelayCephRequest>,
+    ) -> Result<Response<proto::peer::RelayCephReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
     async fn storage_heartbeat(
         &self,
         _: Request<proto::peer::StorageHeartbeatRequest>,

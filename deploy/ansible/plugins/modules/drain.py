@@ -8,6 +8,7 @@ short_description: Drain a Baton node, or return it to service
 description:
   - Migrates all VMs off a node for maintenance, or lets the node run VMs again.
   - A drain does not start if its plan shows that a VM cannot move, or that the node cannot be powered off safely.
+  - If Ceph runs on the node, the task also waits until Ceph can spare it.
   - If a drain fails later, the node accepts no VMs until a task with O(state=active) runs.
 author: The Baton developers
 extends_documentation_fragment:
@@ -42,6 +43,14 @@ options:
     description: Fail if the cluster would lose its quorum without this node. Otherwise, only warn.
     type: bool
     default: true
+  skip_storage_check:
+    description: Only warn if the storage that the node serves cannot spare it. Otherwise, wait or fail.
+    type: bool
+    default: false
+  wait_for_recovery:
+    description: With O(state=active) and O(wait), first wait until Ceph has recovered from the node's absence.
+    type: bool
+    default: false
   failback:
     description: With O(state=active), migrate back the VMs that the drain moved away.
     type: bool
@@ -88,6 +97,8 @@ OPTIONS: Json = {
     "deadline": {"type": "int"},
     "on_deadline": {"type": "str", "choices": ["stay", "shutdown"], "default": "stay"},
     "require_safe_power_off": {"type": "bool", "default": True},
+    "skip_storage_check": {"type": "bool", "default": False},
+    "wait_for_recovery": {"type": "bool", "default": False},
     "failback": {"type": "bool", "default": False},
 }
 
@@ -113,7 +124,8 @@ class DrainTask:
             self.start_drain(status)
             if self.task.check_mode:
                 return
-        status = self.task.poll(self.drain_path, until_ended if self.waits else lambda _: None)
+        until_done = until_ended if self.task.options["skip_storage_check"] else until_spared
+        status = self.task.poll(self.drain_path, until_done if self.waits else lambda _: None)
         self.task.result["status"] = status
         if status["state"] == "draining":
             return
@@ -122,7 +134,7 @@ class DrainTask:
         if status["state"] == "incomplete":
             remaining = [*map(describe, status["stuck"]), *status["waiting"]]
             raise BatonError(f"VMs remain on {self.node}: {'; '.join(remaining)}", "E-DRAIN")
-        self.check_power_off(status["power_off"])
+        self.check_power_off(status)
         if status["stranded"]:
             self.task.warn(f"stopped VMs have disks that only {self.node} can access: {', '.join(status['stranded'])}")
 
@@ -140,18 +152,22 @@ class DrainTask:
         if plan["cannot_move"] and not request["shutdown_at_deadline"]:
             stuck = "; ".join(describe(move) for move in plan["moves"] if move["how"] == "none")
             raise BatonError(f"{self.node} was not drained, because VMs cannot move: {stuck}", "E-DRAIN")
-        self.check_power_off(plan["power_off"])
+        self.check_power_off(plan)
         for warning in plan["warnings"]:
             self.task.warn(warning)
         if not self.task.check_mode:
             self.task.result["moves"] = self.task.client.change("POST", self.drain_path, request)["moves"]
         self.report_change("active" if status["state"] == "not-draining" else status["state"])
 
-    def check_power_off(self, problem: str) -> None:
+    def check_power_off(self, reply: Json) -> None:
+        storage = storage_of(reply)
+        problem = reply["power_off"]
         if not problem:
             return
         message = f"{self.node} is not safe to power off: {problem}"
-        if self.task.options["require_safe_power_off"]:
+        if storage["needs_action"] and not self.task.options["skip_storage_check"]:
+            raise BatonError(message, "E-DRAIN")
+        if problem != storage["problem"] and self.task.options["require_safe_power_off"]:
             raise BatonError(message, "E-QUORUM")
         self.task.warn(message)
 
@@ -159,6 +175,8 @@ class DrainTask:
         node = self.task.poll(self.node_path, until_back if self.waits else lambda _: None)
         if node["state"] == "leaving":
             raise BatonError(f"{self.node} is being removed; to cancel: clusterctl uncordon {self.node}", "E-LEAVING")
+        if self.waits and self.task.options["wait_for_recovery"]:
+            self.task.poll(self.drain_path, lambda status: storage_of(status)["recovery"] or None)
         if node.get("cordoned"):
             self.task.warn(f"{self.node} stays cordoned; to return it to service: clusterctl uncordon {self.node}")
         elif status["state"] != "not-draining" or node["state"] == "quarantined":
@@ -199,6 +217,17 @@ def until_ended(status: Json) -> str | None:
     if status["state"] != "draining":
         return None
     return f"{status['gone']} of {status['machines']} VMs have left {status['node']}; the drain continues"
+
+
+def storage_of(reply: Json) -> Json:
+    return reply.get("storage") or {"problem": "", "needs_action": False, "recovery": ""}
+
+
+def until_spared(status: Json) -> str | None:
+    storage = storage_of(status)
+    if status["state"] == "drained" and storage["problem"] and not storage["needs_action"]:
+        return str(storage["problem"])
+    return until_ended(status)
 
 
 def until_back(node: Json) -> str | None:

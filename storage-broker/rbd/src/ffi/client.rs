@@ -8,7 +8,8 @@ use tokio::sync::Semaphore;
 
 use super::exit::ExitGuard;
 use super::{
-    Answer, Handle, Library, c_string, check, close_in_background, count, plain_address, text_of,
+    Answer, Explained, Handle, Library, c_string, check, close_in_background, count, plain_address,
+    text_of,
 };
 
 /// Replaces librados's own limit, which blocks the submitting thread. Abandoned requests count until they are answered.
@@ -139,13 +140,19 @@ impl Client {
 
     /// Sends a command to the monitors, and returns its output.
     pub(crate) fn monitor_command(&self, command: &serde_json::Value) -> Answer<Vec<u8>> {
-        let command = c_string(&command.to_string())?;
+        self.explained_command(command).map_err(|(error, _)| error)
+    }
+
+    /// Like [`Client::monitor_command`], but keeps the message of a failure.
+    pub(crate) fn explained_command(&self, command: &serde_json::Value) -> Explained<Vec<u8>> {
+        let command = c_string(&command.to_string()).map_err(|error| (error, String::new()))?;
+        let (mut text, mut text_length): (*mut c_char, usize) = (null_mut(), 0);
         let (mut output, mut length): (*mut c_char, usize) = (null_mut(), 0);
         let (send, cluster) = (
             self.library.rados_mon_command,
             self.handles().cluster.handle,
         );
-        // SAFETY: the cluster is connected, there is one NUL-terminated command, and the status text is optional.
+        // SAFETY: the cluster is connected, there is one NUL-terminated command, and the outputs are writable.
         let status = unsafe {
             send(
                 cluster,
@@ -155,18 +162,22 @@ impl Client {
                 0,
                 &mut output,
                 &mut length,
-                null_mut(),
-                null_mut(),
+                &mut text,
+                &mut text_length,
             )
         };
-        let mut bytes = Vec::new();
-        if !output.is_null() {
-            // SAFETY: librados returned a buffer of this length.
-            bytes.extend(unsafe { std::slice::from_raw_parts(output.cast::<u8>(), length) });
-            // SAFETY: librados allocated the buffer, and it is not used again.
-            unsafe { (self.library.rados_buffer_free)(output) };
-        }
-        check(status).map(|()| bytes)
+        let [output, text] = [(output, length), (text, text_length)].map(|(buffer, length)| {
+            let mut bytes = Vec::<u8>::new();
+            if !buffer.is_null() {
+                // SAFETY: librados returned a buffer of this length.
+                bytes.extend(unsafe { std::slice::from_raw_parts(buffer.cast::<u8>(), length) });
+                // SAFETY: librados allocated the buffer, and it is not used again.
+                unsafe { (self.library.rados_buffer_free)(buffer) };
+            }
+            bytes
+        });
+        check(status).map_err(|error| (error, String::from_utf8_lossy(&text).into_owned()))?;
+        Ok(output)
     }
 
     /// Afterwards an OSD serves this client only when it knows all current blocklist entries.

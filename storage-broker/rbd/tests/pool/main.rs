@@ -5,6 +5,7 @@
 mod adoption;
 mod disks;
 mod fencing;
+mod inquiries;
 mod leftovers;
 mod outages;
 mod private_files;
@@ -59,6 +60,8 @@ fn a_pool_keeps_the_contract() {
         adoption::copies_and_clones_have_no_token,
         leftovers::entries_and_locks_go_after_a_reboot,
         leftovers::only_abandoned_data_is_deleted,
+        inquiries::an_old_key_asks_even_while_the_pool_is_blocked,
+        inquiries::the_advised_key_reads_everything_and_sets_noout,
         refusals::namespaces_are_separate,
         refusals::bad_settings_name_their_cause,
         refusals::weak_and_broad_keys_are_reported,
@@ -70,7 +73,9 @@ fn a_pool_keeps_the_contract() {
 #[ignore = "waits for several deadlines and for an OSD's restart, about a minute in all"]
 fn a_pool_survives_outages() {
     run_cases! { "a_pool_survives_outages":
+        inquiries::unanswered_questions_leave_threads_for_sessions,
         outages::unreachable_monitors_fail_in_time,
+        outages::a_silent_monitor_connection_is_replaced,
         outages::a_hung_cluster_fails_metadata_and_delays_data,
         outages::a_lock_and_its_data_survive_an_osd_crash,
     }

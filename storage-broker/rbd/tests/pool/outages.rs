@@ -1,9 +1,12 @@
 //! A cluster that does not answer.
 
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
 use rbd_store::RbdConfig;
+use test_servers::host::run;
 
 use crate::rig::{MIB, Rig, assert_fails, connect, lock, locked_disk};
 
@@ -17,6 +20,24 @@ pub async fn unreachable_monitors_fail_in_time(rig: &mut Rig) {
         Unavailable(_),
         "no Ceph monitor answers (127.0.0.1:3301)"
     );
+}
+
+pub async fn a_silent_monitor_connection_is_replaced(rig: &mut Rig) {
+    let client_ports = || -> BTreeSet<String> {
+        let sockets = run(Command::new("ss").args(["-Htn", "dst", &rig.ceph.monitor()]));
+        let port = |line: &str| Some(line.split(':').nth(1)?.split(' ').next()?.to_owned());
+        sockets.lines().filter_map(port).collect()
+    };
+    let others = client_ports();
+    let session = rig.session("a").await;
+    let ports = Vec::from_iter(&client_ports() - &others).join(",");
+    let chain = format!("type filter hook input priority 0; tcp sport {{ {ports} }} drop;");
+    run(Command::new("nft").arg(format!("table inet silent {{ chain in {{ {chain} }}; }}")));
+    // Both attempts end before librados would give up the connection by default.
+    if session.space().await.is_err() {
+        session.space().await.unwrap();
+    }
+    run(Command::new("nft").arg("delete table inet silent"));
 }
 
 pub async fn a_hung_cluster_fails_metadata_and_delays_data(rig: &mut Rig) {

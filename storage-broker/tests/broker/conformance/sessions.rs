@@ -92,6 +92,14 @@ fn password() -> Account {
     }
 }
 
+fn key(server: &Ceph) -> Account {
+    let keyring = std::fs::read_to_string(server.keyring()).unwrap();
+    Account {
+        secret: Some(Secret::CephKey(keyring)),
+        ..Default::default()
+    }
+}
+
 struct Share {
     server: Samba,
     link: Link,
@@ -255,7 +263,22 @@ impl Fixture for Pool {
     }
 
     async fn certify(&mut self, broker: &mut Daemon) -> AdoptVolumeReply {
-        adopt(broker, &self.server.url(), &self.account).await
+        let adopted = adopt(broker, &self.server.url(), &self.account).await;
+        let question = proto::broker::AskCephRequest {
+            url: self.server.url(),
+            request: br#"{"may-stop": {"monitors": [], "osds": []}}"#.to_vec(),
+        };
+        // A loaded host can miss the deadline of a question.
+        let answered = async {
+            loop {
+                let reply = broker.client.ask_ceph(question.clone()).await.unwrap();
+                if reply.into_inner().answer == br#""yes""# {
+                    break;
+                }
+            }
+        };
+        tokio::time::timeout(PATIENCE, answered).await.unwrap();
+        adopted
     }
 
     fn has_sessions(&self) -> bool {
@@ -282,11 +305,7 @@ impl Fixture for Pool {
 fn rbd_ceph() {
     run("rbd_ceph", Ceph::missing(), async || {
         let server = Ceph::start();
-        let keyring = std::fs::read_to_string(server.keyring()).unwrap();
-        let account = Account {
-            secret: Some(Secret::CephKey(keyring)),
-            ..Default::default()
-        };
+        let account = key(&server);
         // Another spelling, because the suite tells the hosts apart by their addresses.
         let old_url = format!("{},{}", server.url(), server.monitor());
         let old = OldHost::start(&old_url, &account).await;
@@ -297,5 +316,34 @@ fn rbd_ceph() {
             old,
         };
         cases::run_all(pool, "rbd-blocklist").await;
+    });
+}
+
+#[test]
+#[ignore = "outlasts a disk's timeout of 15 s"]
+fn rbd_outage_needs_no_rekey() {
+    run("rbd_outage_needs_no_rekey", Ceph::missing(), async || {
+        let (server, mut broker) = (Ceph::start(), Daemon::start().await);
+        let (url, [place, _]) = (server.url(), two_files("", ""));
+        adopt(&mut broker, &url, &key(&server)).await;
+        broker.create(&url, place.path, 8192, 1).await.unwrap();
+        let disk = cases::open(&url, &place, 1, 1).await;
+        disk.write(0, vec![1; 512].into()).await.unwrap();
+        server.pause();
+        let outage = async {
+            let mut status = disk.watch();
+            let state = status
+                .wait_for(|it| it.state != DiskState::Ready)
+                .await
+                .unwrap()
+                .state
+                .clone();
+            assert!(matches!(state, DiskState::Reconnecting { .. }), "{state:?}");
+            server.resume();
+            drop(status.wait_for(|it| it.state == DiskState::Ready).await);
+        };
+        let both = async { tokio::join!(disk.write(0, vec![2; 512].into()), outage) };
+        let (written, ()) = tokio::time::timeout(PATIENCE, both).await.unwrap();
+        written.unwrap();
     });
 }

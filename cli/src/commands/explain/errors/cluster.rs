@@ -109,6 +109,7 @@ pub(super) const CODES: &[ErrorCode] = &[
              networks.",
             "A node that should be removed still has VMs or migrations, or is the last one.",
             "Removing the node would leave the voters without a majority, or strand the disks of stopped VMs.",
+            "The storage that the node's host serves cannot spare it.",
             "`node confirm-off` named a node that is not lost.",
         ],
         next_steps: &[

@@ -8,6 +8,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         meaning: "The change would leave too little capacity for failover.",
         causes: &[
             "`admission_policy` is `enforce`, and after the change some VM could not restart. The message gives an example.",
+            "The nodes serve the VM's volume, and it would not survive the loss of one of them.",
         ],
         next_steps: &[
             "See `clusterctl ha status` and `clusterctl capacity`. Add a node, or stop or shrink VMs.",

@@ -324,6 +324,10 @@ impl ClusterState {
         it.show("fence", volume.fence);
         it.show("settle_ms", volume.settle_ms);
         it.show("nodes", self.names_of_nodes(&volume.nodes));
+        if let Some(servers) = self.volume_servers.get(&id) {
+            let nodes = servers.nodes.keys().copied().collect();
+            it.show("served_by", self.names_of_nodes(&nodes));
+        }
         it.hide("tls_ca", &volume.tls_ca);
         if let Some((key_id, _)) = self.operations.key_of_volume(id) {
             it.show("backup_key_id", key_id);

@@ -65,7 +65,9 @@ export function WhatIf({ armed }: { armed: boolean }) {
   );
 }
 
-function Result({ result: { nodes, tolerated, quorum_lost, vms } }: { result: Schema<"HaSimulateReply"> }) {
+function Result({ result }: { result: Schema<"HaSimulateReply"> }) {
+  const { nodes, tolerated, quorum_lost, storage_problem, vms } = result;
+  const problem = [quorum_lost, storage_problem].filter(Boolean).join("; ");
   const restarts = vms.filter(({ outcome }) => outcome === "restarts").length;
   return (
     <>
@@ -73,7 +75,7 @@ function Result({ result: { nodes, tolerated, quorum_lost, vms } }: { result: Sc
         tone={tolerated ? "ok" : "bad"}
         title={`The cluster would ${tolerated ? "" : "not "}tolerate the loss of ${list(nodes)}`}
       >
-        {quorum_lost ? capitalize(quorum_lost) : `The quorum remains, and ${count(restarts, "VM")} would restart.`}
+        {problem ? capitalize(problem) : `The quorum remains, and ${count(restarts, "VM")} would restart.`}
       </Notice>
       {vms.length > 0 && <Outcomes label="Simulated outcome" outcomes={vms} />}
     </>

@@ -88,7 +88,7 @@ export function NodeActions({ node, small }: { node: Node; small?: boolean }) {
         >
           Confirm power-off
         </MenuItem>
-        <MenuItem danger icon={Trash2} operation="NodeRemove" onClick={() => openDialog(<RemoveDialog name={name} />)}>
+        <MenuItem danger icon={Trash2} operation="NodeRemove" onClick={() => openDialog(<RemoveDialog node={node} />)}>
           Remove
         </MenuItem>
       </Menu>
@@ -214,7 +214,7 @@ function ConfirmOffDialog({ node: { name, state } }: { node: Node }) {
   );
 }
 
-function RemoveDialog({ name }: { name: string }) {
+function RemoveDialog({ node: { name, storage } }: { node: Node }) {
   const { values, field } = useForm({ force: false });
   const submit = async () => {
     await call("NodeRemove", { path: { node: name }, query: values });
@@ -231,7 +231,11 @@ function RemoveDialog({ name }: { name: string }) {
       onSubmit={submit}
     >
       <p>The node must be empty, so drain it first. To return, it needs a new join token.</p>
-      <CheckField label="Remove it even if stopped VMs have disks that only this node can access" {...field("force")} />
+      <CheckField
+        label="Remove it even if stopped VMs have disks that only this node can access"
+        hint={storage.length > 0 ? "Also skips the check that the volumes it serves can do without it." : undefined}
+        {...field("force")}
+      />
     </FormDialog>
   );
 }

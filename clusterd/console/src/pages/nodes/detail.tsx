@@ -11,6 +11,7 @@ import { Card, Page, Properties, Stat, Tabs } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { EventFeed } from "../events/feed";
+import { Servers } from "../storage/servers";
 import { type Node, NodeActions } from "./actions";
 import { Checks } from "./checks";
 import { Connections } from "./connections";
@@ -102,6 +103,7 @@ function Summary({ node }: { node: Node }) {
                 Address: node.address,
                 Role: node.leader ? `${node.role}, leader` : node.role,
                 Labels: <Tags tags={pairs(node.labels)} />,
+                Serves: node.storage.length > 0 && <Servers servers={node.storage} by="volume" />,
                 CPU: node.cpu_model,
                 Version: node.version,
                 QEMU: node.qemu || "Not available",

@@ -43,6 +43,7 @@ export function DrainStatus({ node }: { node: Node }) {
       ) : (
         <Verdict status={status} confirmed={!error && reachable.value && !quorumLost.value} />
       )}
+      {status.storage && <StorageNotices storage={status.storage} />}
       {moving.length > 0 && <MigrationTable migrations={moving} />}
       {moving.map((migration) => (
         <EarlierAttempt key={migration.id} migration={migration} />
@@ -59,6 +60,24 @@ export function DrainStatus({ node }: { node: Node }) {
   );
 }
 
+/** The verdict already includes the storage's objection. */
+function StorageNotices({ storage: { recovery, warnings } }: { storage: Schema<"DrainStorage"> }) {
+  return (
+    <>
+      {recovery && (
+        <Notice tone="info" title="Wait for the storage to recover before you take another node down">
+          {recovery}
+        </Notice>
+      )}
+      {warnings.map((warning) => (
+        <Notice key={warning} tone="warn">
+          {capitalize(warning)}
+        </Notice>
+      ))}
+    </>
+  );
+}
+
 /** Says why this drain is migrating a VM again. */
 function EarlierAttempt({ migration: { vm, cause, from, to } }: { migration: Schema<"MigrationView"> }) {
   const history = useQuery("MigrationList", { query: { vm, all: true } }, ONCE).data?.migrations ?? [];
@@ -69,7 +88,7 @@ function EarlierAttempt({ migration: { vm, cause, from, to } }: { migration: Sch
 }
 
 function Verdict({ status, confirmed }: { status: Status; confirmed: boolean }) {
-  const { node, state, gone, shut_down, power_off } = status;
+  const { node, state, gone, shut_down, power_off, storage } = status;
   if (state === "incomplete") {
     return (
       <Notice tone="bad" title="The drain is incomplete">
@@ -82,6 +101,9 @@ function Verdict({ status, confirmed }: { status: Status; confirmed: boolean }) 
     return (
       <Notice tone="warn" title="Drained, but do not power it off yet">
         {confirmed ? capitalize(power_off) : "The cluster's current state is unknown."}
+        {confirmed && storage?.problem && (
+          <p>{storage.needs_action ? "Waiting will not resolve this." : "Waiting for the storage…"}</p>
+        )}
       </Notice>
     );
   }

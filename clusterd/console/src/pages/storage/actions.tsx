@@ -1,5 +1,5 @@
 // The actions on a volume, and their dialogs.
-import { KeyRound, Server, Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
+import { HardDrive, KeyRound, Server, Share2, ShieldCheck, Trash2, Unlink } from "lucide-preact";
 import { call } from "../../api/client";
 import { useNodeNames, useRemoteNames } from "../../api/names";
 import type { Schema } from "../../api/types";
@@ -10,6 +10,7 @@ import { Dialog, FormDialog, openDialog } from "../../ui/dialog";
 import { CheckField, ChoicesField, SelectField, useForm } from "../../ui/form";
 import { Menu, MenuItem } from "../../ui/menu";
 import { accountKind, CredentialsDialog } from "./credentials";
+import { ServersDialog } from "./servers";
 
 export type Volume = Schema<"VolumeView">;
 
@@ -38,6 +39,11 @@ export function VolumeActions({ volume, small }: { volume: Volume; small?: boole
       <MenuItem icon={Server} operation="VolumeSet" onClick={() => openDialog(<NodesDialog volume={volume} />)}>
         Change nodes
       </MenuItem>
+      {accountKind(url) !== "rbd" && (
+        <MenuItem icon={HardDrive} operation="VolumeSet" onClick={() => openDialog(<ServersDialog volume={volume} />)}>
+          Change servers
+        </MenuItem>
+      )}
       {accountKind(url) && (
         <MenuItem
           icon={KeyRound}

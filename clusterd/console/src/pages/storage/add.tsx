@@ -7,7 +7,8 @@ import { href, navigate } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, ChoicesField, SelectField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
-import { useCredentials } from "./credentials";
+import { accountKind, useCredentials } from "./credentials";
+import { SERVERS_FIELD } from "./servers";
 
 export function AddVolumeDialog() {
   const uid = useQuery("VolumeList", {}, ONCE).data?.owner_uid;
@@ -16,12 +17,15 @@ export function AddVolumeDialog() {
     name: "",
     url: "",
     nodes: [] as string[],
+    served_by: [] as string[],
     tls_ca: "",
     mount_in_clear: false,
     remote: "",
   });
   const { fields, credentials, flags } = useCredentials(values.url);
-  const { remote, ...body } = { ...values, credentials };
+  // Ceph reports the servers of a pool.
+  const namesServers = accountKind(values.url) !== "rbd";
+  const { remote, ...body } = { ...values, credentials, served_by: namesServers ? values.served_by : [] };
   const { name, url, nodes, tls_ca } = body;
 
   const submit = async () => {
@@ -32,6 +36,7 @@ export function AddVolumeDialog() {
   const command = clusterctl("volume add", [name || "NAME", url || "URL"], {
     ...flags,
     nodes: nodes.join(),
+    "served-by": body.served_by.join(),
     "tls-ca": tls_ca && "ca.pem",
     "mount-in-clear": body.mount_in_clear,
     "shared-by": remote,
@@ -61,6 +66,7 @@ export function AddVolumeDialog() {
         {...field("nodes")}
       />
       <Advanced>
+        {namesServers && <ChoicesField {...SERVERS_FIELD} options={nodeNames} {...field("served_by")} />}
         <TextField
           label="CA certificate of the NFS server"
           rows={3}

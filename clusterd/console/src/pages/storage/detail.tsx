@@ -13,7 +13,9 @@ import { Card, Page, Properties, Tabs } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { type Volume, VolumeActions } from "./actions";
+import { CephCard } from "./ceph";
 import { VolumeLoad } from "./load";
+import { Servers } from "./servers";
 import { TrashRetention } from "./trash-retention";
 import { Usage } from "./usage";
 
@@ -71,6 +73,7 @@ export function VolumePage({ name, tab }: { name: string; tab: string | undefine
                       Used: <Usage volume={volume} />,
                       Trash: volume.trash_bytes > 0 && `Up to ${bytes(volume.trash_bytes)} reclaimable`,
                       Nodes: list(volume.nodes, "All"),
+                      "Served by": volume.served_by.length > 0 && <Servers servers={volume.served_by} by="node" />,
                       TLS: volume.url.startsWith("nfs:") && (volume.tls ? "Required" : "Off"),
                       [volume.borrowed ? "Owned by" : "Shared with"]:
                         volume.shared_with.length > 0 && list(volume.shared_with),
@@ -88,6 +91,7 @@ export function VolumePage({ name, tab }: { name: string; tab: string | undefine
                   />
                 </Card>
               </div>
+              <CephCard volume={volume} />
               {!volume.url.startsWith("dev:") && <Files volume={name} />}
             </>
           )

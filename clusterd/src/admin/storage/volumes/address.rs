@@ -40,6 +40,9 @@ impl AdminService {
             }
             return Ok(views::volume(&state, known));
         }
+        if request.external || !request.served_by.is_empty() {
+            return self.set_servers(&change, known, request).await;
+        }
         if request.all_nodes || !request.nodes.is_empty() {
             return self.set_nodes(&change, (&state, known), request).await;
         }
@@ -122,10 +125,11 @@ impl AdminService {
             report += &self.check_moved(known).await?;
         }
         let state = self.cluster_state()?;
-        Ok(VolumeView {
+        let view = VolumeView {
             report,
             ..views::volume(&state, volume_named(&state, &request.name)?)
-        })
+        };
+        Ok(self.with_new_key(view).await)
     }
 
     /// Records new credentials, once they have written to the volume.
@@ -153,10 +157,11 @@ impl AdminService {
             )));
         }
         self.record_account(change, known.id, &account).await?;
-        Ok(VolumeView {
+        let view = VolumeView {
             report: "the nodes now sign in with the new credentials\n".into(),
             ..views::volume(&self.state(), known)
-        })
+        };
+        Ok(self.with_new_key(view).await)
     }
 }
 

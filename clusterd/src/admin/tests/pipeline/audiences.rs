@@ -11,7 +11,7 @@ use crate::host::retries::Retry;
 fn alerts(rig: &Rig, soft: &SoftState, caller: &Principal) -> Vec<proto::admin::Alert> {
     let state = rig.api.state();
     let recipient = Recipient::new(&state, caller.who());
-    let listed = crate::admin::alerts::current(&state, soft, &recipient, 0);
+    let listed = crate::admin::alerts::current(&state, soft, &soft.observed(), &recipient, 0);
     listed.into_iter().map(|it| recipient.alert(it)).collect()
 }
 
