@@ -52,6 +52,18 @@ def test_a_node_is_drained_and_returned_once(ansible: Ansible, admin: Rest) -> N
     assert admin.get("/v1/vms/web")["node"] == "n1"
 
 
+def test_a_file_server_in_use_needs_its_own_override(ansible: Ansible, admin: Rest) -> None:
+    admin.create_vm("db", start=True, disks=[{"volume": "vol-a", "size_bytes": 8 << 20}])
+    admin.call("PATCH", "/v1/volumes/vol-a", {"served_by": ["n3"]})
+    tasks = drain("n3", require_safe_power_off=False), drain("n3", skip_storage_check=True)
+    refused, accepted = ansible.play(*tasks, flags=("--check",))
+    admin.call("PATCH", "/v1/volumes/vol-a", {"external": True})
+    admin.delete_vm("db")
+    assert (refused["failed"], refused["code"]) == (True, "E-DRAIN")
+    assert "it serves volume vol-a" in refused["msg"]
+    assert outcomes([accepted]) == ["changed"]
+
+
 def test_maintenance_leaves_a_cordon(ansible: Ansible, admin: Rest) -> None:
     admin.call("POST", "/v1/nodes/n3/cordon", {})
     assert outcomes(ansible.play(drain("n3"), drain("n3", state="active"))) == ["changed", "ok"]

@@ -9,7 +9,10 @@
 //! | `host`, `storage`, `site` | The hosts, the storage servers and the cluster |
 //! | `guest`, `faults` | Starts the guests; injects and repairs the faults |
 //! | `trial` | Runs the rows that share a fault and a volume |
+//! | `ceph_site`, `ceph_rows` | Hosts that run Ceph themselves, and their rows |
 
+mod ceph_rows;
+mod ceph_site;
 mod faults;
 mod frames;
 mod guest;
@@ -28,9 +31,11 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 use host_util::testing::wait_until;
 
+pub use self::ceph_site::CephSite;
 use self::outcome::{Outcome, Outcomes};
 use self::rows::Row;
 use self::site::Site;
+use self::table::Volume;
 use crate::chaos::network;
 
 /// Check that guests recover from each fault of one host or path.
@@ -39,6 +44,14 @@ pub struct Options {
     /// Run only these rows. Each part of a name may be a prefix.
     #[arg(value_name = "FAULT[/VOLUME[/GUEST]]")]
     rows: Vec<String>,
+    /// Run the rows for Ceph on the hosts instead: all, or those with these prefixes.
+    #[arg(
+        long,
+        value_name = "ceph-hosts[/ROW]",
+        value_delimiter = ',',
+        conflicts_with = "rows"
+    )]
+    only: Vec<String>,
     /// Run each fault with every kind of volume, with all kinds of guest at once, and for longer.
     #[arg(long)]
     full: bool,
@@ -58,15 +71,19 @@ pub struct Options {
 
 /// Runs the selected rows and prints the figures. Fails if a row fails.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let rows = rows::select(&options.rows, options.full, options.seed as usize)?;
-    let names: Vec<String> = rows.iter().map(Row::name).collect();
+    let mut rows = rows::select(&options.rows, options.full, options.seed as usize)?;
+    rows.retain(|_| options.only.is_empty());
+    let mut hosted = ceph_rows::select(&options.only)?;
+    let mut names: Vec<String> = rows.iter().map(Row::name).collect();
+    names.extend(hosted.iter().copied().map(String::from));
     if options.list {
         println!("{}", names.join("\n"));
         return Ok(());
     }
     let missing = test_servers::host::missing(&["qemu-system-x86_64", "as", "nft", "prlimit"]);
-    if let Some(why) = missing.or_else(|| rows.iter().find_map(|row| storage::missing(row.volume)))
-    {
+    let mut volumes =
+        (rows.iter().map(|row| row.volume)).chain(hosted.front().map(|_| Volume::CephHosts));
+    if let Some(why) = missing.or_else(|| volumes.find_map(storage::missing)) {
         bail!("the availability suite cannot run here: {why}");
     }
     let mut outcomes = match &options.resume {
@@ -75,12 +92,22 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     };
     let mut pending = VecDeque::from(rows);
     pending.retain(|row| !outcomes.get(&row.name()).is_some_and(Outcome::has_passed));
-    while !pending.is_empty() {
+    hosted.retain(|name| !outcomes.get(*name).is_some_and(Outcome::has_passed));
+    while !pending.is_empty() || !hosted.is_empty() {
         test_servers::host::isolated(|| -> anyhow::Result<()> {
             network::enter()?;
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             let runtime = builder.worker_threads(1).enable_all().build()?;
-            runtime.block_on(run_on_one_site(options, &mut pending, &mut outcomes))
+            if hosted.is_empty() {
+                return runtime.block_on(run_on_one_site(options, &mut pending, &mut outcomes));
+            }
+            runtime.block_on(ceph_rows::run_on_one_site(&mut hosted, |name, outcome| {
+                outcomes.insert(name.to_owned(), outcome);
+                options
+                    .resume
+                    .iter()
+                    .try_for_each(|file| save(file, &outcomes))
+            }))
         })?;
     }
     outcomes.retain(|name, _| names.contains(name));

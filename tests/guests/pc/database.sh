@@ -15,7 +15,7 @@ cc -static -s -O2 -Wall -pthread -I debian/usr/include -o root/bin/ledger "$reci
 install "$recipe/database-init" root/init
 
 depmod -b debian "${kernel#linux-image-}"
-modprobe -d debian -S "${kernel#linux-image-}" --show-depends -a virtio_pci virtio_blk virtio-rng >needed
+modprobe -d debian -S "${kernel#linux-image-}" --show-depends -a virtio_pci virtio_blk virtio_net virtio-rng >needed
 awk '$1 == "insmod" && !seen[$2]++ { print 10 + count++, $2 }' needed | while read -r order module; do
   cp "$module" "root/modules/$order-${module##*/}"
 done

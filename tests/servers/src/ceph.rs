@@ -2,6 +2,8 @@
 //!
 //! It also has a manager without modules, because only a manager reports capacity and makes quotas take effect.
 
+pub mod hosted;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,7 +25,17 @@ const MONITOR_PORT: u16 = 3300;
 /// The file is sparse.
 const DEVICE_BYTES: u64 = 16 << 30;
 const CLUSTER_ID: &str = "6261746f-6e00-4000-8000-000000000001";
-const OSD_ID: &str = "6261746f-6e00-4000-8000-000000000002";
+const SINGLE_HOST: &str = "\
+osd pool default size = 1
+# With a single OSD, Ceph 16 never serves a placement group again once its read lease has expired.
+osd pool default read lease ratio = 30
+osd crush chooseleaf type = 0
+mgr stats period = 1
+mgr tick period = 1
+# By default, the monitor collects changes for a second.
+paxos propose interval = 0.01
+paxos min wait = 0.001
+mon tick interval = 1";
 
 /// A running cluster. Its processes and files are removed when it is dropped.
 pub struct Ceph {
@@ -47,22 +59,19 @@ impl Ceph {
 
     /// Starts a cluster on an IPv4 address that the current network namespace already has.
     pub fn start_on(ip: &str) -> Ceph {
-        let directory = tempfile::Builder::new().prefix("ceph-").tempdir();
-        let directory = directory.expect("a temporary directory");
-        let root = directory.path();
         let monitor = format!("{ip}:{MONITOR_PORT}");
-        fs::write(root.join("ceph.conf"), configuration(root, ip)).expect("ceph.conf");
-        fs::create_dir(root.join("mgr")).expect("the manager's directory");
-        create_keys(root);
+        let layout = format!("mon host = v2:{monitor}\npublic addr = {ip}\n{SINGLE_HOST}");
+        let directory = prepare(&layout, &["a"]);
+        let root = directory.path();
         run(tool(root, "monmaptool")
             .args(["--create", "--fsid", CLUSTER_ID, "--addv", "a"])
             .args([&format!("[v2:{monitor}]"), "monmap"]));
         let servers = std::thread::scope(|scope| {
-            scope.spawn(|| format_osd(root));
+            scope.spawn(|| format_osd(root, 0));
             run(tool(root, "ceph-mon").args(["--mkfs", "-i", "a", "--monmap", "monmap"]));
             let server = daemon(root, "ceph-mon", "a");
             wait_for_port(&monitor, true);
-            scope.spawn(|| run(tool(root, "ceph").args(["osd", "create", OSD_ID])));
+            scope.spawn(|| run(tool(root, "ceph").args(["osd", "create", &osd_uuid(0)])));
             scope.spawn(|| run(tool(root, "ceph").args(["osd", "pool", "create", POOL, "8"])));
             [server, daemon(root, "ceph-mgr", "a")]
         });
@@ -164,82 +173,88 @@ fn daemon(root: &Path, program: &str, id: &str) -> Server {
     Server::start(&log, &[program, "-c", &config, "-f", "-i", id])
 }
 
-fn create_keys(root: &Path) {
-    let (user, pool_caps) = (format!("client.{USER}"), format!("profile rbd pool={POOL}"));
-    let entities = [
-        ("mon", "mon.", "allow *", "allow *"),
-        ("admin", "client.admin", "allow *", "allow *"),
-        ("mgr", "mgr.a", "allow profile mgr", "allow *"),
-        ("osd", "osd.0", "allow profile osd", "allow *"),
-        (USER, &user, MON_CAPS, &pool_caps),
-    ];
-    let keyrings = entities.map(|(stem, name, mon_caps, osd_caps)| {
-        let path = root.join(format!("{stem}.keyring"));
-        run(tool(root, "ceph-authtool")
-            .arg("--create-keyring")
-            .arg(&path)
-            .args(["--gen-key", "--name", name])
-            .args(["--cap", "mon", mon_caps, "--cap", "osd", osd_caps]));
+/// Creates a cluster's directory, with its configuration and keys. `layout` has the global settings that differ.
+fn prepare(layout: &str, hosts: &[&str]) -> TempDir {
+    let directory = tempfile::Builder::new().prefix("ceph-").tempdir();
+    let directory = directory.expect("a temporary directory");
+    let root = directory.path();
+    fs::write(root.join("ceph.conf"), configuration(root, layout)).expect("ceph.conf");
+    fs::create_dir(root.join("mgr")).expect("the manager's directory");
+    create_keys(root, hosts);
+    directory
+}
+
+fn create_keys(root: &Path, hosts: &[&str]) {
+    let key = |name: &str, caps: &[&str]| {
+        let path = root.join(format!("{}.keyring", name.trim_start_matches("client.")));
+        let mut command = tool(root, "ceph-authtool");
+        command.arg("--create-keyring").arg(&path);
+        for (service, &caps) in ["mon", "osd", "mgr"].into_iter().zip(caps) {
+            command.args(["--cap", service, caps]);
+        }
+        run(command.args(["--gen-key", "--name", name]));
         fs::read_to_string(path).expect("the new keyring")
-    });
+    };
+    let (user, pool_caps) = (format!("client.{USER}"), format!("profile rbd pool={POOL}"));
+    let mut keyrings = vec![
+        key("mon.", &["allow *"; 2]),
+        key("client.admin", &["allow *"; 3]),
+        key(&user, &[MON_CAPS, &pool_caps]),
+    ];
+    for (id, host) in hosts.iter().enumerate() {
+        keyrings.push(key(
+            &format!("mgr.{host}"),
+            &["allow profile mgr", "allow *"],
+        ));
+        keyrings.push(key(&format!("osd.{id}"), &["allow profile osd", "allow *"]));
+    }
     fs::write(root.join("keyring"), keyrings.concat()).expect("the cluster's keyring");
 }
 
-fn format_osd(root: &Path) {
-    fs::create_dir(root.join("osd")).expect("the OSD's directory");
-    let device = File::create(root.join("osd/block")).and_then(|it| it.set_len(DEVICE_BYTES));
-    device.expect("the OSD's device");
-    run(tool(root, "ceph-osd").args([
-        "-i",
-        "0",
-        "--mkfs",
-        "--no-mon-config",
-        "--osd-uuid",
-        OSD_ID,
-    ]));
+fn osd_uuid(id: usize) -> String {
+    format!("6261746f-6e00-4000-8000-{:012}", id + 2)
 }
 
-fn configuration(root: &Path, ip: &str) -> String {
+fn format_osd(root: &Path, id: usize) {
+    let data = root.join(format!("osd-{id}"));
+    fs::create_dir(&data).expect("the OSD's directory");
+    let device = File::create(data.join("block")).and_then(|it| it.set_len(DEVICE_BYTES));
+    device.expect("the OSD's device");
+    run(tool(root, "ceph-osd")
+        .args(["-i", &id.to_string(), "--mkfs", "--no-mon-config"])
+        .args(["--osd-uuid", &osd_uuid(id)]));
+}
+
+fn configuration(root: &Path, layout: &str) -> String {
     let root = root.display();
     format!(
         "[global]
 fsid = {CLUSTER_ID}
-mon host = v2:{ip}:{MONITOR_PORT}
-public addr = {ip}
+{layout}
 keyring = {root}/keyring
 run dir = {root}
 crash dir = {root}
 admin socket =
 log file =
 mon cluster log file =
-osd pool default size = 1
-# With a single OSD, Ceph 16 never serves a placement group again once its read lease has expired.
-osd pool default read lease ratio = 30
 osd pool default pg autoscale mode = off
-osd crush chooseleaf type = 0
 mgr initial modules =
-mgr stats period = 1
-mgr tick period = 1
 
 [client]
 public addr =
 
 [mon]
-mon data = {root}/mon
+mon data = {root}/mon-$id
 mon data avail crit = 0
 mon allow pool delete = true
 auth allow insecure global id reclaim = false
-# By default, the monitor collects changes for a second.
-paxos propose interval = 0.01
-paxos min wait = 0.001
-mon tick interval = 1
 
 [mgr]
 mgr data = {root}/mgr
 mgr module path = {root}/mgr
 
 [osd]
-osd data = {root}/osd
+osd data = {root}/osd-$id
 osd objectstore = bluestore
 osd memory target = 1073741824
 osd op num shards = 2

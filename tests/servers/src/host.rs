@@ -58,9 +58,16 @@ pub(crate) struct Server(Child);
 
 impl Server {
     pub(crate) fn start(log: &Path, arguments: &[&str]) -> Server {
+        Server::start_behind(&[], log, arguments)
+    }
+
+    /// `prefix` is a command that executes its arguments, for example in another namespace.
+    pub(crate) fn start_behind(prefix: &[&str], log: &Path, arguments: &[&str]) -> Server {
         let log = File::options().create(true).append(true).open(log);
         let log = log.expect("the server's log");
-        let child = Command::new("setpriv")
+        let child = Command::new("env")
+            .args(prefix)
+            .arg("setpriv")
             .args(["--pdeathsig", "KILL", "unshare", "--pid", "--kill-child"])
             .arg("--mount-proc")
             .args(arguments)
@@ -69,6 +76,10 @@ impl Server {
             .stderr(log)
             .spawn();
         Server(child.expect("setpriv starts"))
+    }
+
+    pub(crate) fn wait(mut self) {
+        wait_until("a server's exit", || !matches!(self.0.try_wait(), Ok(None)));
     }
 
     /// Sends a signal to all of the server's processes.

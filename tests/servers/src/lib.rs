@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `host` | Namespaces, and programs that end with the test |
 //! | `array` | A mock SCSI array with persistent reservations and hanging paths |
-//! | `ceph` | A Ceph cluster with one monitor and one OSD |
+//! | `ceph` | A Ceph cluster with one monitor and one OSD, or with one of each on several hosts |
 //! | `samba` | Samba as a file server, or as an Active Directory domain controller |
 //!
 //! The program `test-domain` runs a [`samba::Directory`] for tests in other languages. It needs root, prints one line of

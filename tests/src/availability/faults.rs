@@ -49,7 +49,7 @@ async fn set(site: &mut Site, action: Action, is_on: bool) -> anyhow::Result<()>
         Action::Kill(_) | Action::RecreateBridge | Action::KillBrokerAfterSlowWrite if !is_on => {}
         Action::Kill(program) => signal(&host.processes(program), Signal::SIGKILL),
         Action::Suspend(program) => suspend(&host.processes(program), is_on),
-        Action::PowerOff => power_off(site, is_on)?,
+        Action::PowerOff => power_off(site, FAULTY, is_on)?,
         Action::Cable(link, defect) => {
             cable(link, defect, is_on)?;
             if link == Link::San {
@@ -96,12 +96,17 @@ async fn set(site: &mut Site, action: Action, is_on: bool) -> anyhow::Result<()>
 }
 
 /// The links go down first, so that the servers see no end of the host's connections.
-fn power_off(site: &mut Site, is_off: bool) -> anyhow::Result<()> {
-    for link in [Link::Uplink, Link::San, Link::Management] {
-        cable(link, Defect::Down, is_off)?;
+pub fn power_off(site: &mut Site, node: &str, is_off: bool) -> anyhow::Result<()> {
+    let state = if is_off { "down" } else { "up" };
+    for port in [
+        uplink_port(node),
+        Network::Storage.port(node),
+        Network::First.port(node),
+    ] {
+        run("ip", &format!("link set {port} {state}"))?;
     }
     let local = &mut site.cluster.local;
-    let at = local.index_of(FAULTY)?;
+    let at = local.index_of(node)?;
     if is_off {
         local.kill_node(at);
     } else {

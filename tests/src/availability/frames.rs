@@ -27,6 +27,8 @@ pub struct Observation {
     pub works: bool,
     /// The sum of the outages.
     pub outage: Duration,
+    /// The longest time between two flushed writes.
+    pub stall: Duration,
     /// The longest time without a frame.
     pub silence: Duration,
     pub overlap: Option<String>,
@@ -62,7 +64,7 @@ impl Frames {
         for history in self.0.locked().values_mut() {
             (history.last_frame, history.last_write) = (Instant::now(), Instant::now());
             (history.outage, history.silence) = (Duration::ZERO, Duration::ZERO);
-            history.steady_writes = 0;
+            (history.stall, history.steady_writes) = (Duration::ZERO, 0);
         }
     }
 }
@@ -77,6 +79,7 @@ struct History {
     last_write: Instant,
     steady_writes: u32,
     outage: Duration,
+    stall: Duration,
     silence: Duration,
     /// The time of each boot's first failed request.
     first_errors: BTreeMap<u32, Instant>,
@@ -93,6 +96,7 @@ impl History {
             last_write: now,
             steady_writes: 0,
             outage: Duration::ZERO,
+            stall: Duration::ZERO,
             silence: Duration::ZERO,
             first_errors: BTreeMap::new(),
             disk_error: None,
@@ -121,6 +125,7 @@ impl History {
                 self.outage += now - self.last_write;
                 self.steady_writes = 0;
             }
+            self.stall = self.stall.max(now - self.last_write);
             self.steady_writes += 1;
             self.last_write = now;
         }
@@ -141,6 +146,7 @@ impl History {
             has_written: self.flushed[0].1 == boots,
             works: blocked.is_none() && self.steady_writes >= STEADY_WRITES,
             outage: self.outage + blocked.unwrap_or_default(),
+            stall: self.stall.max(now - self.last_write),
             silence: self.silence.max(now - self.last_frame),
             overlap: self.received.overlap.clone(),
             disk_error: self.disk_error.clone(),
@@ -174,7 +180,10 @@ mod tests {
         );
         let resumed = observe([(7, 1); 10].into_iter().chain((2..20).map(|it| (7, it))));
         assert!(resumed.works);
-        assert_eq!(resumed.outage.as_secs(), 10);
+        assert_eq!(
+            (resumed.outage.as_secs(), resumed.stall.as_secs()),
+            (10, 10)
+        );
     }
 
     #[test]

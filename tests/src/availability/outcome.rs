@@ -38,6 +38,9 @@ pub enum Time {
     Recovery,
     Resume,
     MassFailover,
+    MaintenanceStall,
+    BystanderPause,
+    FailoverAfterCeph,
 }
 
 impl Outcome {
@@ -125,6 +128,9 @@ pub fn figures(outcomes: &Outcomes) -> crate::figures::Result {
         ("worst_recovery_s", Time::Recovery),
         ("resume_after_repair_s", Time::Resume),
         ("mass_failover_s", Time::MassFailover),
+        ("maintenance_stall_s", Time::MaintenanceStall),
+        ("bystander_pause_s", Time::BystanderPause),
+        ("failover_after_ceph_s", Time::FailoverAfterCeph),
     ] {
         let times = outcomes.values().filter_map(|it| it.seconds.get(&time));
         if let Some(worst) = times.copied().reduce(f64::max) {

@@ -153,9 +153,7 @@ impl Site {
                 Ok(output) => output.out + &output.err,
                 Err(error) => format!("{error:#}"),
             };
-            let lines: Vec<&str> = text.lines().collect();
-            let last = &lines[lines.len().saturating_sub(PRINTED_LINES_MAX)..];
-            eprintln!("  $ clusterctl {command}\n  {}", last.join("\n  "));
+            print_end(&format!("$ clusterctl {command}"), &text);
         }
     }
 
@@ -164,4 +162,11 @@ impl Site {
         self.cluster.keep_logs();
         self.cluster.local.plan.folder.display().to_string()
     }
+}
+
+/// Prints the last lines of a text.
+pub fn print_end(title: &str, text: &str) {
+    let lines: Vec<&str> = text.lines().collect();
+    let last = &lines[lines.len().saturating_sub(PRINTED_LINES_MAX)..];
+    eprintln!("  {title}\n  {}", last.join("\n  "));
 }

@@ -1,4 +1,4 @@
-//! The storage servers and their faults. They run in the harness's network namespace.
+//! The storage servers and their faults. Apart from Ceph on the hosts, they run in the harness's network namespace.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,12 @@ use host_util::testing::wait_until_blocking;
 use nix::unistd::Pid;
 use test_servers::array::Array;
 use test_servers::ceph::Ceph;
+use test_servers::ceph::hosted::{CephHost, HostedCeph};
 use test_servers::samba::Samba;
 
 use super::host::suspend;
 use super::table::{StorageFault, Volume};
+use crate::chaos::network::Network;
 use crate::network_lab::{NODES, Server, start_server};
 
 /// The servers' address on the storage network.
@@ -25,6 +27,7 @@ pub enum Storage {
     Smb(Samba),
     Rbd(Ceph),
     Lun(Array),
+    CephHosts(HostedCeph),
 }
 
 /// Returns the prerequisite that this host lacks, if any.
@@ -32,7 +35,7 @@ pub fn missing(volume: Volume) -> Option<String> {
     match volume {
         Volume::Nfs => None,
         Volume::Smb => Samba::missing(),
-        Volume::Rbd => Ceph::missing(),
+        Volume::Rbd | Volume::CephHosts => Ceph::missing(),
         Volume::Lun => test_servers::host::missing(&["cc"]),
     }
 }
@@ -43,6 +46,16 @@ impl Storage {
             Volume::Nfs => Storage::Nfs(Nfs::start(plan.folder.join("store"), NFS_PORT + 1)?),
             Volume::Smb => Storage::Smb(Samba::start_on(445, &["bind interfaces only = no"])),
             Volume::Rbd => Storage::Rbd(Ceph::start_on(ADDRESS)),
+            Volume::CephHosts => {
+                plan.environment
+                    .insert("BATON_QEMU_ACCEL".into(), "tcg".into());
+                let hosts = (1..).zip(NODES).map(|(number, name)| CephHost {
+                    name,
+                    ip: Network::Storage.address(plan.ip(number)).to_string(),
+                    prefix: plan.enter[name].clone(),
+                });
+                Storage::CephHosts(HostedCeph::start(hosts.collect()))
+            }
             Volume::Lun => {
                 let array = Array::start(&NODES, &[("lun", 16 << 30)]);
                 let broker = program("storage-broker")?;
@@ -67,6 +80,7 @@ impl Storage {
                 format!("smb://{ADDRESS}/vms --user {user} --password-file {file}")
             }
             Storage::Rbd(ceph) => format!("{} --keyring {}", ceph.url(), ceph.keyring().display()),
+            Storage::CephHosts(it) => format!("{} --keyring {}", it.url(), it.keyring().display()),
             Storage::Lun(_) => "lun:/dev/mock/lun".into(),
         })
     }
@@ -76,7 +90,7 @@ impl Storage {
         match self {
             Storage::Lun(array) if is_cut => array.cut(node),
             Storage::Lun(array) => array.release(node),
-            Storage::Nfs(_) | Storage::Smb(_) | Storage::Rbd(_) => {}
+            Storage::Nfs(_) | Storage::Smb(_) | Storage::Rbd(_) | Storage::CephHosts(_) => {}
         }
     }
 

@@ -49,6 +49,8 @@ pub enum Volume {
     Smb,
     Rbd,
     Lun,
+    /// Has rows of its own.
+    CephHosts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -83,6 +83,11 @@ impl Network {
 pub fn enter() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)
         .context("no network namespace; run this as root: sudo cargo xtask chaos")?;
+    add_first_bridge()
+}
+
+/// Like [`enter`], for a thread that has its own network namespace already.
+pub fn add_first_bridge() -> anyhow::Result<()> {
     run("ip", "link set lo up")?;
     let [a, b, c] = SUBNET;
     add_bridge(BRIDGE, Some(IpAddr::from([a, b, c, 254])))

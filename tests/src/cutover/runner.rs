@@ -228,14 +228,19 @@ impl Runner {
             Ok(agreed.then_some(()))
         })
         .await?;
+        // It may not know yet that it was declared lost, so its own view is not enough.
         wait_until("every node up", async || {
-            let nodes = self.cluster.nodes().await?;
-            let up = nodes
-                .iter()
-                .filter(|node| node.state() == NodeState::Up)
-                .count();
-            let led = nodes.iter().any(|node| node.leader);
-            Ok((up == self.cluster.local.nodes.len() && led).then_some(()))
+            for observer in &self.cluster.local.nodes {
+                let mut api = self.cluster.api_of(&observer.name).await?.api;
+                let request = proto::admin::NodeListRequest {};
+                let nodes = api.node_list(request).await?.into_inner().nodes;
+                let up = nodes.iter().filter(|node| node.state() == NodeState::Up);
+                let led = nodes.iter().any(|node| node.leader);
+                if up.count() != self.cluster.local.nodes.len() || !led {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(()))
         })
         .await
     }

@@ -1,6 +1,7 @@
 //! The handling of VMs by `baton-host.service` when their host shuts down.
 
 mod power_outage;
+mod storage_server;
 
 use anyhow::ensure;
 use host_util::testing::wait_until;

@@ -1,6 +1,7 @@
 //! Baton's main job on each kind of fenced storage: a database keeps every acknowledged commit through a migration, a
 //! drain, a balancing move and a failover.
 
+mod ceph_hosts;
 mod ledger;
 
 use anyhow::ensure;
@@ -98,14 +99,7 @@ async fn scenario(setup: Setup, volume: &str, class: &str) -> anyhow::Result<()>
     cluster.does("cluster set balance_auto=false").await?;
     let added = cluster.does(&format!("volume add store {volume}")).await?;
     ensure!(added.contains(class), "{added}");
-    let image = database_image()?.display().to_string();
-    let import = ["image", "import", &image, "--volume", "store"];
-    cluster.ctl(&import).await?.ended(0)?;
-    let create = "vm create db --no-start --no-nic --firmware bios";
-    let disk = "store:96MiB:database,bus=virtio";
-    cluster
-        .does(&format!("{create} --memory {VM_MIB} --disk {disk}"))
-        .await?;
+    create_database(&cluster, "--no-nic").await?;
     cluster.add_decoys().await?;
     cluster.does("vm start db --on n1").await?;
     let mut ledger = Ledger::open(&cluster, "db").await?;
@@ -122,6 +116,18 @@ async fn scenario(setup: Setup, volume: &str, class: &str) -> anyhow::Result<()>
 
     fail_over(&mut cluster).await?;
     ledger.follow(&cluster, "the failover", 2).await
+}
+
+async fn create_database(cluster: &TestCluster, nic: &str) -> anyhow::Result<()> {
+    let image = database_image()?.display().to_string();
+    let import = ["image", "import", &image, "--volume", "store"];
+    cluster.ctl(&import).await?.ended(0)?;
+    let create = "vm create db --no-start --firmware bios";
+    let disk = "store:96MiB:database,bus=virtio";
+    cluster
+        .does(&format!("{create} {nic} --memory {VM_MIB} --disk {disk}"))
+        .await?;
+    Ok(())
 }
 
 /// Fills the guest's node with a VM that may not move, and waits until the automatic balancer has moved the guest.
@@ -162,6 +168,10 @@ async fn fail_over(cluster: &mut TestCluster) -> anyhow::Result<()> {
     let node = cluster.vm("db").await?.node;
     let index = cluster.local.index_of(&node)?;
     cluster.local.kill_node(index);
+    wait_for_failover(cluster, &node).await
+}
+
+async fn wait_for_failover(cluster: &TestCluster, node: &str) -> anyhow::Result<()> {
     let has_moved = async || {
         let vm = cluster.vm("db").await?;
         Ok((vm.node != node && vm.state() == VmState::Running).then_some(()))

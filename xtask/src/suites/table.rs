@@ -320,7 +320,7 @@ pub const SUITES: &[Suite] = &[
         ..required("network-faults", "failed, lossy and flapping networks, partitions, a loss of quorum, and random faults")
     },
     Suite {
-        tasks: &["availability --seed {seed}"],
+        tasks: &["availability --seed {seed}", "availability --only ceph-hosts"],
         covers: &[PRODUCT],
         ..required("availability", "guests recover in time from each fault of one host or path, and 60 fail over under a CPU quota")
     },
