@@ -2786,6 +2786,31 @@ export interface components {
              */
             without_reserve: number;
         };
+        /** @description The state of an RBD pool and its Ceph cluster. An unknown value is empty or 0. */
+        CephStatus: {
+            /** Format: int64 */
+            clean_placement_groups: number;
+            /**
+             * Format: int64
+             * @description The pool's `size` and `min_size`.
+             */
+            copies: number;
+            /** Format: int64 */
+            copies_min: number;
+            /** @description `HEALTH_OK`, `HEALTH_WARN` or `HEALTH_ERR`. */
+            health: string;
+            /** @description The failed health checks, in Ceph's words. */
+            health_checks: string[];
+            /**
+             * Format: int64
+             * @description The placement groups of all pools, and those that are active and clean.
+             */
+            placement_groups: number;
+            /** Format: int64 */
+            recovery_bytes_s: number;
+            /** @description The risk that these two settings carry. */
+            warning: string;
+        };
         /** @description The result of one migration or placement check. */
         Check: {
             detail: string;
@@ -3406,6 +3431,8 @@ export interface components {
             predicted_ms: number;
             /** @description Whether this request started the drain. */
             started: boolean;
+            /** @description The storage's part of `power_off`. Only a dry run asks the storage. Its warnings are in `warnings`. */
+            storage: components["schemas"]["DrainStorage"] | null;
             /** @description Problems with the destinations' bridges, and migration options that cannot be honored. */
             warnings: string[];
         };
@@ -3446,6 +3473,8 @@ export interface components {
              */
             shut_down: number;
             state: components["schemas"]["DrainState"];
+            /** @description The storage's part of `power_off`. Once the drain has ended, each call asks the storage again. */
+            storage: components["schemas"]["DrainStorage"] | null;
             /** @description Stopped VMs with disks that only this node can access. A drain does not move them. */
             stranded: string[];
             /** @description The VMs that cannot move. */
@@ -3454,6 +3483,17 @@ export interface components {
             waiting: string[];
             /** @description What the drain waits for, other than the migrations in progress. */
             waits: components["schemas"]["DrainWait"][];
+        };
+        /** @description Whether the storage that a node's host serves can spare the host. */
+        DrainStorage: {
+            /** @description Whether the problem lasts until VMs are stopped or moved, or another node is uncordoned. */
+            needs_action: boolean;
+            /** @description Why the host must stay on. Empty if the storage can spare it. */
+            problem: string;
+            /** @description The progress of Ceph's recovery. Empty once the host's daemons are up and no copy is missing. */
+            recovery: string;
+            /** @description The precautions that Baton cannot take. */
+            warnings: string[];
         };
         /** @description Something that keeps a drain from ending. */
         DrainWait: {
@@ -3638,7 +3678,9 @@ export interface components {
             nodes: string[];
             /** @description Why the quorum would be lost. Empty if it remains. */
             quorum_lost: string;
-            /** @description Whether the quorum remains and every VM with failover restarts. */
+            /** @description Why the storage that the nodes serve would not tolerate the loss. Empty if it would. */
+            storage_problem: string;
+            /** @description Whether the quorum and the storage remain, and every VM with failover restarts. */
             tolerated: boolean;
             vms: components["schemas"]["VmOutcome"][];
         };
@@ -3654,6 +3696,10 @@ export interface components {
             /** @description Newest first. */
             failovers: components["schemas"]["FailoverView"][];
             one_loss_why_not: string;
+            /** @description For each node, the part of its memory for VMs that is reserved for Ceph's OSDs. */
+            osd_reserve_mib: {
+                [key: string]: number;
+            };
             /** @description The running VMs that pause when their node loses the quorum. Empty without storage leases, when all of them do. */
             pausing: components["schemas"]["PausingVm"][];
             /** @description Nodes that have not yet followed the last disarming or arming. */
@@ -4345,6 +4391,8 @@ export interface components {
             /** @description VMs that run elsewhere and still fetch memory from this node (post-copy). They fail if it does. */
             serves: string[];
             state: components["schemas"]["NodeState"];
+            /** @description The volumes that its host serves. */
+            storage: components["schemas"]["StorageServer"][];
             /**
              * Format: int64
              * @description The vCPUs assigned to VMs.
@@ -5293,6 +5341,17 @@ export interface components {
             /** @description `name`, `DOMAIN\name` or `name@REALM`, or a Ceph client's name. Optional if the keytab or keyring has only one. */
             user?: string;
         };
+        /** @description A node whose host serves a volume. */
+        StorageServer: {
+            /** @description The volume's Ceph daemons on the host, such as `mon.a`, `mgr.a` and `osd.0`. Empty for other storage. */
+            daemons: string[];
+            /** @description The daemons that Ceph reports as down. Empty while Ceph does not answer. */
+            daemons_down: string[];
+            node: string;
+            /** @description Whether Baton has set Ceph's `noout` flag for the host. */
+            noout: boolean;
+            volume: string;
+        };
         /** @description Reply to Quotas.TeamList. */
         TeamListReply: {
             /** @description Sorted by tag. */
@@ -5965,6 +6024,8 @@ export interface components {
             name?: string;
             /** @description The nodes that can access the volume. Empty: all nodes. */
             nodes?: string[];
+            /** @description The nodes whose hosts serve the volume, such as an NFS server. Not for an RBD pool, whose nodes Ceph reports. */
+            served_by?: string[];
             /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
             tls_ca?: string;
             /** @description The location of an NFS export (`nfs:`), an SMB share (`smb:`), an RBD pool (`rbd:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
@@ -6070,12 +6131,16 @@ export interface components {
         VolumeView: {
             /** @description Whether it belongs to the cluster in `shared_with`. */
             borrowed: boolean;
+            /** @description Unset unless it is an RBD pool for which Ceph has answered. */
+            ceph: components["schemas"]["CephStatus"] | null;
             /** @description How a lost owner is kept from writing: `gid-token`, `smb-session` or `rbd-blocklist` (by the server), `scsi-pr` (by SCSI reservations), `time` (by timeouts and watchdogs) or `none`. */
             fence_class: string;
             /** Format: int64 */
             free_bytes: number;
             /** Format: int64 */
             id: number;
+            /** @description The checks and actions that its Ceph key does not permit, for display. */
+            key_limits: string[];
             /**
              * Format: int64
              * @description The number of storage leases on it.
@@ -6088,6 +6153,8 @@ export interface components {
             redirected: components["schemas"]["RedirectedNode"][];
             /** @description The result of the probe or fencing test, for display. */
             report: string;
+            /** @description The nodes whose hosts serve it. Empty for external storage. */
+            served_by: components["schemas"]["StorageServer"][];
             /**
              * Format: int64
              * @description The wait after fencing for writes that the server had already accepted.
@@ -11914,6 +11981,8 @@ export interface operations {
                     name?: string;
                     /** @description The nodes that can access the volume. Empty: all nodes. */
                     nodes?: string[];
+                    /** @description The nodes whose hosts serve the volume, such as an NFS server. Not for an RBD pool, whose nodes Ceph reports. */
+                    served_by?: string[];
                     /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
                     tls_ca?: string;
                     /** @description The location of an NFS export (`nfs:`), an SMB share (`smb:`), an RBD pool (`rbd:`), a shared LUN (`lun:`), a directory (`dir:`) or a block device (`dev:`), as for `clusterctl volume add`. */
@@ -12016,10 +12085,14 @@ export interface operations {
                     all_nodes?: boolean;
                     /** @description New credentials for an SMB share or RBD pool. Its VMs may keep running. */
                     credentials?: components["schemas"]["StorageCredentialsInput"] | null;
+                    /** @description Record that no node serves the volume. */
+                    external?: boolean;
                     /** @description Send one unencrypted MOUNT request, and store the root file handle in the URL. */
                     mount_in_clear?: boolean;
                     /** @description The nodes that reach the volume from now on. It cannot be combined with other changes. Empty: no change. */
                     nodes?: string[];
+                    /** @description The nodes whose hosts serve the volume from now on. It cannot be combined with other changes. Empty: no change. */
+                    served_by?: string[];
                     /** @description The CA certificates for the server, in PEM. Default: the current ones, unless the URL has `tls=off`. */
                     tls_ca?: string;
                     /** @description The new address, in the format of VolumeAddRequest. Empty: change only the credentials. */

@@ -1,2 +1,0 @@
-const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-B6Y-sLs_.js","assets/index-CvasMVSv.js","assets/index-C8UW_s6R.css","assets/plot-Saz_VHki.css"])))=>i.map(i=>d[i]);
-import{I as _,_ as o}from"./index-CvasMVSv.js";const t=_(()=>o(()=>import("./plot-B6Y-sLs_.js"),__vite__mapDeps([0,1,2,3])));export{t as C};
