@@ -13,7 +13,9 @@ use super::noout;
 use crate::ceph::{CephAnswer, CephReport, CephRequest};
 use crate::feature_levels::VOLUME_SERVERS;
 use crate::ids::NodeId;
-use crate::replicated::state::{ClusterState, HostDaemons, Liveness, Vm, Volume, VolumeKind};
+use crate::replicated::state::{
+    ClusterState, Desired, HostDaemons, Liveness, Vm, Volume, VolumeKind,
+};
 
 /// The check of one volume that a node serves.
 pub struct StopCheck<'s> {
@@ -117,13 +119,23 @@ impl StopCheck<'_> {
     fn users(&self) -> Option<String> {
         // A VM cannot take a volume along that only this node reaches.
         let is_local = self.volume.nodes.iter().eq([&self.node]);
-        let is_user = |vm: &Vm| {
-            (vm.ownership.owner).is_some_and(|owner| !is_local || owner != self.node)
-                && self.state.uses_volume(vm, self.volume.id)
+        let may_start = !is_local && self.state.scheduling.shutdown.is_none();
+        let is_user = |vm: &&Vm| {
+            let needs_disks = match vm.ownership.owner {
+                Some(owner) => !is_local || owner != self.node,
+                None => may_start && vm.desired == Desired::Running && !vm.is_held(),
+            };
+            needs_disks && self.state.uses_volume(vm, self.volume.id)
         };
         // A count would include VMs that the reader may not see.
-        let is_used = self.state.vms.records().any(is_user);
-        is_used.then(|| format!("it serves volume {} to running VMs", self.volume.name))
+        let users = self.state.vms.records().filter(is_user);
+        let is_running = users.map(|vm| vm.ownership.owner.is_some()).max()?;
+        let users = if is_running {
+            "running VMs"
+        } else {
+            "VMs that wait to start"
+        };
+        Some(format!("it serves volume {} to {users}", self.volume.name))
     }
 
     fn is_down(&self, node: NodeId) -> bool {

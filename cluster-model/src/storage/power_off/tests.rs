@@ -231,3 +231,22 @@ fn a_lower_level_gets_a_warning() {
     site.world.state.level = VOLUME_SERVERS - 1;
     assert!(level_warning(&site.world.state).is_some());
 }
+
+#[test]
+fn a_named_server_stays_on_for_a_vm_that_waits_to_start() {
+    let mut site = Site::new();
+    let (volume, vm) = (site.world.volume(), site.world.create("web", 64));
+    let state = &mut site.world.state;
+    state.volumes.get_mut(&volume).unwrap().url = "nfs://n2/vms".into();
+    let nodes = [(N2, HostDaemons::default())].into();
+    let servers = Arc::new(VolumeServers { fsid: None, nodes });
+    state.volume_servers.insert(volume, servers);
+    for (desired, waits) in [(Desired::Stopped, false), (Desired::Running, true)] {
+        site.world.state.vms.get_mut(&vm).unwrap().desired = desired;
+        let problem = site.verdict(N2).problem.unwrap_or_default();
+        assert_eq!(problem.contains("wait to start"), waits, "{problem}");
+    }
+    site.world
+        .done(Command::Scheduling(SchedulingCommand::ShutDownCluster));
+    assert_eq!(site.verdict(N2).problem, None);
+}
