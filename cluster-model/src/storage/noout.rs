@@ -110,6 +110,11 @@ pub fn orphaned_without(state: &ClusterState, volume: VolumeId) -> Vec<NooutFlag
     orphaned.cloned().collect()
 }
 
+/// Whether a flag has outlasted its maintenance, and the volume's key may no longer clear it.
+pub(crate) fn is_stuck(state: &ClusterState, flag: &NooutFlag, report: &CephReport) -> bool {
+    flag.fsid == report.fsid && !is_due(state, flag.node) && !is_permitted(report)
+}
+
 /// Returns the CRUSH hosts in maintenance. It covers all volumes of the cluster, so that they never undo each other's steps.
 fn wanted_hosts(state: &ClusterState, fsid: &str) -> BTreeMap<String, NodeId> {
     let all = state.volume_servers.values();

@@ -9,9 +9,10 @@ use super::ActiveAlert;
 use crate::ceph::CephReport;
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::event::Object;
-use crate::replicated::state::{ClusterState, HostDaemons};
+use crate::replicated::state::{ClusterState, HostDaemons, NooutFlag};
 use crate::scheduling::observed::Observed;
 use crate::scheduling::redundancy::is_presumed_off;
+use crate::storage::noout::is_stuck;
 use crate::text::encoding::MARKERS;
 
 const FAILURE: &str = "ceph-failure";
@@ -46,6 +47,15 @@ pub fn of_ceph(state: &ClusterState, observed: &Observed) -> Vec<ActiveAlert> {
         }
         if let Some((kind, says)) = report.and_then(|it| of_health(state, fsid, it)) {
             alerts.push(about(state, kind, volume, &says));
+        }
+        for flag in &state.noout_flags {
+            if report.is_some_and(|it| is_stuck(state, flag, it)) {
+                let says = format!(
+                    "its key may not clear the flag from the last maintenance; run: ceph osd unset-group noout {}",
+                    quoted(std::slice::from_ref(&flag.crush_host))
+                );
+                alerts.push(about(state, WARNING, volume, &says));
+            }
         }
         // A new leader has no observation until its first poll.
         let is_silent = report.is_none() && observed.ceph.contains_key(&volume);
@@ -92,7 +102,9 @@ fn of_daemons(
     report: Option<&CephReport>,
 ) -> Option<String> {
     let node = state.nodes.get(&id)?;
-    if state.is_in_maintenance(node) || state.noout_flags.iter().any(|it| it.node == id) {
+    let is_planned =
+        |flag: &NooutFlag| flag.node == id && !report.is_some_and(|it| is_stuck(state, flag, it));
+    if state.is_in_maintenance(node) || state.noout_flags.iter().any(is_planned) {
         return None;
     }
     let is_off = is_presumed_off(state, id);
@@ -150,7 +162,8 @@ fn of_health(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replicated::state::{MaintenanceState, NooutFlag};
+    use crate::ceph::CephTopic;
+    use crate::replicated::state::MaintenanceState;
     use crate::testing::ceph_site::CephSite;
 
     const N2: NodeId = NodeId(2);
@@ -236,5 +249,21 @@ mod tests {
         assert!(kinds(&site).is_empty());
         site.world.running("b", 64, N2);
         assert_eq!(kinds(&site), [WARNING]);
+    }
+
+    #[test]
+    fn a_flag_that_the_key_cannot_clear_is_reported_and_hides_nothing() {
+        let mut site = CephSite::new();
+        site.report.noout_hosts.insert("h2".into());
+        site.world.state.noout_flags.insert(NooutFlag {
+            fsid: site.report.fsid.clone(),
+            crush_host: "h2".into(),
+            node: N2,
+        });
+        site.osd(2).daemon.is_up = false;
+        assert!(kinds(&site).is_empty());
+        site.report.denied.insert(CephTopic::Noout);
+        assert_eq!(kinds(&site), [FAILURE, WARNING]);
+        assert!(alerts(&site)[1].says.ends_with("unset-group noout h2"));
     }
 }
