@@ -12,8 +12,9 @@ use cluster_model::scheduling::drain::{Wait, waits};
 use cluster_model::scheduling::failback;
 use cluster_model::scheduling::forecast::Forecast;
 use cluster_model::{
-    AlertKind, ClusterState, Command, Liveness, MaintenanceState, MigrationCause, MigrationState,
-    NodeId, Object, Observed, Rejection, SchedulingCommand, Vm, VmId, worded,
+    AlertKind, Call, ClusterState, Command, Liveness, MaintenanceState, MigrationCause,
+    MigrationState, NodeId, Object, Observed, Rejection, SchedulingCommand, Vm, VmId, authorise,
+    worded,
 };
 use proto::admin::{
     DrainMove, DrainState, DrainStatus, DrainWait, NodeCheckReply, NodeCheckRequest,
@@ -238,6 +239,11 @@ impl AdminService {
         // The host of a shutdown hook stops whether or not a drain has ended.
         let may_stop = principal.is_host_hook || drain.is_some_and(|it| it.ended_at_ms != 0);
         status.storage = if may_stop {
+            let _turn = if authorise(principal.who(), Call::NodeDrain, None).is_ok() {
+                None
+            } else {
+                self.viewers_turn.acquire().await.ok()
+            };
             self.check_storage(&state, node.id, &suspect, &planned)
                 .await
         } else {

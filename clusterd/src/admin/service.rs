@@ -46,6 +46,8 @@ pub struct AdminService {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) token_checks: Arc<Semaphore>,
     planners: Arc<Semaphore>,
+    /// Callers who may not drain take turns to ask Ceph, so that they cannot crowd out a drain's questions.
+    pub(super) viewers_turn: Arc<Semaphore>,
     /// Background tasks, which end when the service is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
@@ -56,6 +58,7 @@ impl AdminService {
             backend,
             token_checks: Arc::new(Semaphore::new(TOKEN_CHECKS_MAX)),
             planners: Arc::new(Semaphore::new(PLANNERS_MAX)),
+            viewers_turn: Arc::new(Semaphore::new(1)),
             _tasks: Arc::default(),
         }
     }

@@ -373,3 +373,25 @@ async fn a_mistyped_name_is_not_reported_as_a_forbidden_call() {
         assert!(refused.message().contains("has this name"), "{refused}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn viewers_cannot_crowd_out_a_drains_questions_to_the_storage() {
+    let rig = Rig::new().await;
+    let node = rig.api.state().node_named(&name("n2")).unwrap().id;
+    rig.apply(Command::StartDrain {
+        node,
+        reason: String::new(),
+        with_storage: false,
+    });
+    rig.edit(|state| state.drains.get_mut(&node).unwrap().ended_at_ms = 1);
+    let request = || NodeDrainStatusRequest { node: "n2".into() };
+    let turn = rig.api.viewers_turn.acquire().await.unwrap();
+    let mut viewer = Box::pin(Admin::node_drain_status(&rig.api, by("viewer", request())));
+    let waited = tokio::time::timeout(std::time::Duration::from_secs(1), &mut viewer);
+    assert!(waited.await.is_err());
+    Admin::node_drain_status(&rig.api, local(request()))
+        .await
+        .unwrap();
+    drop(turn);
+    viewer.await.unwrap();
+}
