@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cluster_model::ceph::{CephAnswer, CephObservation, CephRequest, CephTopic};
 use cluster_model::replicated::command::VolumeChange;
-use cluster_model::{ClusterState, Command, Volume, VolumeId, VolumeKind};
+use cluster_model::{AdmissionPolicy, ClusterState, Command, Volume, VolumeId, VolumeKind};
 use proto::admin::{VolumeSetRequest, VolumeView};
 use tonic::Status;
 
@@ -114,6 +114,11 @@ impl AdminService {
         }
         let command = command(&self.state(), volume.id, &request.served_by)?;
         self.propose(change, command).await?;
-        Ok(views::volume(&self.state(), volume))
+        let state = self.state();
+        let mut view = views::volume(&state, volume);
+        if !request.external && state.settings.admission_policy == AdmissionPolicy::Enforce {
+            view.report = "admission_policy is enforce, so VMs with failover on this volume now need `vm start --skip-admission`\n".into();
+        }
+        Ok(view)
     }
 }

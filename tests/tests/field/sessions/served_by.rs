@@ -35,7 +35,9 @@ fn nodes_and_volumes_show_who_serves_what() -> anyhow::Result<()> {
         let add = format!("volume add nas dir:{} --served-by", folder.path().display());
         cluster.refuses(&format!("{add} n9"), "n9").await?;
         cluster.does(&format!("{add} n2")).await?;
-        cluster.does("volume set vol-a --served-by n1,n2").await?;
+        cluster.does("cluster set admission_policy=enforce").await?;
+        let shown = cluster.does("volume set vol-a --served-by n1,n2").await?;
+        ensure!(shown.contains("--skip-admission"), "{shown}");
         cluster
             .refuses("volume set nas --external --all-nodes", "separately")
             .await?;
