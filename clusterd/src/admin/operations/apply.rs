@@ -112,6 +112,17 @@ fn match_disks(written: &[DiskSpec], known: &[DiskSpec]) -> Result<Vec<(usize, u
             )));
         }
     }
+    // Hot-plugging can reorder a VM's disks. Matching in order would then grow one, and exchange their options.
+    let guessed = &matching.pairs[identified..];
+    for &(new, old) in guessed.iter().filter(|it| !same_size(it.0, it.1)) {
+        let is_crossed = |it: &(usize, usize)| same_size(new, it.1) && same_size(it.0, old);
+        if guessed.iter().any(is_crossed) {
+            return Err(invalid(format!(
+                "cannot tell whether disks[{new}] is the existing disk {}; specify its `path` or `slot`",
+                known[old].path
+            )));
+        }
+    }
     Ok(matching.pairs)
 }
 
@@ -486,6 +497,21 @@ mod tests {
         ] {
             let written = [disk("", None, None, 1), disk("", slot, serial, size)];
             assert_eq!(match_disks(&written, &known).ok(), expected, "{written:?}");
+        }
+    }
+
+    #[test]
+    fn disks_in_another_order_are_not_exchanged() {
+        let disks = |path: &str, sizes: [u64; 3]| {
+            sizes.map(|size_bytes| DiskSpec {
+                path: path.into(),
+                size_bytes,
+                ..DiskSpec::default()
+            })
+        };
+        let known = disks("known", [1, 10, 100]);
+        for (sizes, is_clear) in [([1, 100, 10], false), ([1, 100, 200], true)] {
+            assert_eq!(match_disks(&disks("", sizes), &known).is_ok(), is_clear);
         }
     }
 
