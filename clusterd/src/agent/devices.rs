@@ -59,9 +59,6 @@ impl Executor {
         failpoint::reach("agent.before_set_devices").await?;
         let monitor = host.monitors.get(nonce)?;
         let vm = self.vm(monitor.vm())?;
-        let changes = self.state.device_changes(vm);
-        let files = Vec::from_iter(&changes.new_disks);
-        host.broker.load_maps(&self.state, vm.id, files).await;
         let mut wanted = self.devices(vm)?;
         if self.state.shared_directories(vm).next().is_some()
             && let Err(error) = host.watchdog.armed().await

@@ -225,7 +225,7 @@ impl Fetch<'_> {
         file: DiskId,
         offset: u64,
     ) -> Result<ReadFileReply, FetchError> {
-        let (began, cluster) = (Instant::now(), &remote.cluster);
+        let (mut outage, cluster) = (Outage::default(), &remote.cluster);
         let is_active = || {
             let state = self.log.state();
             let migration = state.migrations.get(&self.migration);
@@ -250,11 +250,21 @@ impl Fetch<'_> {
                 ),
                 Err(_) => ("a read timed out".to_owned(), false),
             };
-            if is_final || began.elapsed() > RECONNECT_TIMEOUT {
+            if is_final || outage.is_too_long(Instant::now()) {
                 return Err(unreachable(why).into());
             }
             tokio::time::sleep(RETRY).await;
         }
+    }
+}
+
+/// Counts from the first failure, because the read before it may have waited long for a map.
+#[derive(Default)]
+struct Outage(Option<Instant>);
+
+impl Outage {
+    fn is_too_long(&mut self, failed_at: Instant) -> bool {
+        failed_at - *self.0.get_or_insert(failed_at) > RECONNECT_TIMEOUT
     }
 }
 
@@ -281,5 +291,13 @@ mod tests {
         let is_active = std::cell::Cell::new(true);
         let read = unless_ended(|| is_active.take(), std::future::pending::<()>());
         assert!(matches!(read.await, Err(FetchError::Ended)));
+    }
+
+    #[test]
+    fn an_outage_begins_with_the_first_failure() {
+        let (mut outage, failed_at) = (Outage::default(), Instant::now() + READ_TIMEOUT);
+        assert!(!outage.is_too_long(failed_at));
+        assert!(!outage.is_too_long(failed_at + RECONNECT_TIMEOUT));
+        assert!(outage.is_too_long(failed_at + RECONNECT_TIMEOUT + RETRY));
     }
 }

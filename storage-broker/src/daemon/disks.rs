@@ -105,6 +105,8 @@ pub(super) async fn delete(
         token: deletion_token(volume.url.kind(), request.token)?,
         since: Token(request.since),
     };
+    let reached = host_util::failpoint::reach("broker.before_delete").await;
+    reached.map_err(|error| Status::unavailable(error.to_string()))?;
     // First, so that a crash leaves no map without its image.
     store.remove_data_map(&volume, &disk.path).await;
     store.delete_disk(&volume, &disk).await.map_err(to_status)?;

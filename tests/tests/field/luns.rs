@@ -144,14 +144,24 @@ async fn a_slow_listing_continues_while_its_volume_responds() -> anyhow::Result<
     let lun = Lun::new(1024)?;
     let cluster = start(1, &lun).await?;
     let log = cluster.local.nodes[0].folder.join("clusterd.log");
-    cluster.arm("n1", "broker.before_list=hold")?;
-    let release = async {
-        let message = "still waiting for the storage broker to list the files";
-        let is_logged = async || Ok(std::fs::read_to_string(&log)?.find(message));
-        wait_until(message, is_logged).await?;
-        cluster.arm("n1", "")
-    };
-    tokio::try_join!(cluster.does("volume files san"), release).map(drop)
+    cluster
+        .does("vm create db --no-start --disk san:1MiB")
+        .await?;
+    cluster.does("vm prepare db").await?;
+    for (failpoint, line, call) in [
+        ("list", "volume files san", "list the files"),
+        ("delete", "-y vm delete db --purge", "delete a disk"),
+    ] {
+        cluster.arm("n1", &format!("broker.before_{failpoint}=hold"))?;
+        let release = async {
+            let message = format!("still waiting for the storage broker to {call}");
+            let is_logged = async || Ok(std::fs::read_to_string(&log)?.find(&message));
+            wait_until(&message, is_logged).await?;
+            cluster.arm("n1", "")
+        };
+        tokio::try_join!(cluster.does(line), release)?;
+    }
+    Ok(())
 }
 
 /// Starts a VM with a large disk, whose map does not load until the daemon has logged `message`.

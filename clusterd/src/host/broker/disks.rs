@@ -7,7 +7,7 @@ use proto::broker as wire;
 
 use super::error::BrokerError;
 use super::requests::{file, volume};
-use super::{Broker, CALL_TIMEOUT, CREATE_TIMEOUT};
+use super::{Broker, CREATE_TIMEOUT};
 
 /// The slowest acceptable rate for copying an image into a new disk, in bytes per second.
 const COPY_BYTES_S: u64 = 1 << 20;
@@ -124,8 +124,10 @@ impl Broker {
             since: file.since.0,
             file: Some(found),
         };
+        // A repeated deletion on NFS searches the whole directory for its tombstones.
+        let volume = request.volume.clone();
         let deleted = self
-            .call("delete a disk", CALL_TIMEOUT, |mut client| async move {
+            .long_call("delete a disk", volume, |mut client| async move {
                 client.delete_disk(request).await
             })
             .await;
