@@ -369,18 +369,24 @@ pub use self::VolumeFiles as OtherFiles;
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
     use serde_json::json;
+    use tempfile::TempDir;
 
     use super::*;
 
-    #[tokio::test]
-    async fn truncated_image_is_refused() {
-        const MIB: u64 = 1 << 20;
+    const MIB: u64 = 1 << 20;
+
+    fn resize(directory: &TempDir, path: &str, bytes: u64) {
+        let file = std::fs::File::create(directory.path().join(path)).unwrap();
+        file.set_len(bytes).unwrap();
+    }
+
+    /// Creates `db.raw`, which is linked to `image.raw`.
+    fn linked_disk() -> (TempDir, ValidatedSpec) {
         let directory = tempfile::tempdir().unwrap();
-        let resize = |path: &str, bytes| {
-            let file = std::fs::File::create(directory.path().join(path)).unwrap();
-            file.set_len(bytes).unwrap();
-        };
         let described = |path: &str| {
             json!({
                 "volume": format!("dir:{}", directory.path().display()), "path": path, "cluster_id": "c",
@@ -396,15 +402,46 @@ mod tests {
             "boot": {"self-check": {"working_set_mib": 16, "dirty_mib_s": 10}},
         });
         let spec = ValidatedSpec::new(serde_json::from_value(file).unwrap()).unwrap();
-        resize("db.raw", MIB);
-        resize("db.map", 1 << 16);
+        for (path, bytes) in [("db.raw", MIB), ("db.map", 1 << 16), ("image.raw", MIB)] {
+            resize(&directory, path, bytes);
+        }
+        (directory, spec)
+    }
+
+    #[tokio::test]
+    async fn truncated_image_is_refused() {
+        let (directory, spec) = linked_disk();
         for (bytes, problem) in [
             (MIB, None),
             (MIB / 2, Some("the image of disk 0 is truncated")),
         ] {
-            resize("image.raw", bytes);
+            resize(&directory, "image.raw", bytes);
             let opened = open_disks(&spec, Vec::new(), Vec::new()).await;
             assert_eq!(opened.err().map(|it| it.to_string()).as_deref(), problem);
         }
+    }
+
+    #[tokio::test]
+    async fn a_disk_bypasses_the_page_cache_but_its_image_does_not() {
+        let (directory, spec) = linked_disk();
+        let path = |name: &str| directory.path().canonicalize().unwrap().join(name);
+        let status = statx(CWD, path("db.raw"), AtFlags::empty(), StatxFlags::DIOALIGN);
+        if !status.is_ok_and(|it| (1..=4096).contains(&it.stx_dio_offset_align)) {
+            host_util::skip!("direct_io", "the temporary directory has no direct I/O");
+            return;
+        }
+        let disks = open_disks(&spec, Vec::new(), Vec::new()).await.unwrap();
+        disks[0].read(0, 4096).await.unwrap();
+        let data = vec![1; MIB as usize].into();
+        disks[0].write(0, data).await.unwrap();
+        let is_direct = |name: &str| {
+            let mut open = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            let found = open.find(|it| it.path().read_link().is_ok_and(|to| to == path(name)));
+            let info = Path::new("/proc/self/fdinfo").join(found.unwrap().file_name());
+            let info = std::fs::read_to_string(info).unwrap();
+            let flags = info.lines().find_map(|it| it.strip_prefix("flags:\t"));
+            i32::from_str_radix(flags.unwrap(), 8).unwrap() & libc::O_DIRECT != 0
+        };
+        assert_eq!(["db.raw", "image.raw"].map(is_direct), [true, false]);
     }
 }

@@ -22,11 +22,13 @@ use crate::chaos::logs::Logs;
 use crate::network_lab::NODES;
 
 /// The first row needs a new site, on which n1 leads everything.
-const ROWS: [&str; 7] = [
+const ROWS: [&str; 9] = [
     "ceph-hosts/host-loss",
     "ceph-hosts/maintenance",
     "ceph-hosts/degraded-drain",
+    "ceph-hosts/recovery-wait",
     "ceph-hosts/noout",
+    "ceph-hosts/reboot",
     "ceph-hosts/blocked-pool",
     "ceph-hosts/cold-start",
     "ceph-hosts/shutdown",
@@ -107,6 +109,8 @@ impl Trial<'_> {
             "host-loss" => self.host_loss().await?,
             "maintenance" => self.maintenance().await?,
             "degraded-drain" => self.degraded_drain().await?,
+            "recovery-wait" => self.recovery_wait().await?,
+            "reboot" => self.reboot().await?,
             "noout" => self.noout().await?,
             "blocked-pool" => self.blocked_pool().await?,
             "cold-start" => self.cold_start().await?,
@@ -202,6 +206,30 @@ impl Trial<'_> {
         self.site.ceph().start_daemons(2, &[OSD]);
         self.drain("n2").await?;
         self.does("uncordon n2").await?;
+        self.site.wait_for_noout(&[]).await
+    }
+
+    /// Rolling maintenance names an OSD that does not return, and continues only on request.
+    async fn recovery_wait(&mut self) -> anyhow::Result<()> {
+        self.lose_last_osd().await?;
+        let line = "node maintain n3 --run true --timeout 30s";
+        let words = Vec::from_iter(line.split(' '));
+        let output = self.site.cluster().ctl(&words).await?.ended(7)?;
+        let progress = "waiting for the storage: Ceph (volume store) waits for osd.2";
+        ensure!(output.err.contains(progress), "{output:?}");
+        self.does(&format!("{line} --no-recovery-wait")).await?;
+        self.site.ceph().start_daemons(2, &[OSD]);
+        self.site.wait_for_noout(&[]).await
+    }
+
+    /// A reboot without a drain sets `noout` too, and leaves neither the flag nor a drain behind.
+    async fn reboot(&mut self) -> anyhow::Result<()> {
+        self.restarted = vec![1];
+        self.site.hook(1, &["host-stops", "--by", "reboot"]).await?;
+        self.site.wait_for_noout(&["n2"]).await?;
+        self.site.halt(1).await?;
+        self.site.power_on(1)?;
+        self.site.hook(1, &["host-started"]).await?;
         self.site.wait_for_noout(&[]).await
     }
 

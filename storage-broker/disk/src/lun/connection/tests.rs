@@ -6,6 +6,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
+const TIMEOUT: Duration = Duration::from_secs(600);
 const BYTES: usize = 64 << 10;
 const TARGET: wire::Target = wire::Target {
     file: LunFileId {
@@ -26,16 +27,20 @@ async fn connect() -> (Connection, Channel) {
         Channel::upgrade(near.into()),
         Channel::accept(far.into(), wire::UNIX)
     );
-    (
-        Connection::new(client.unwrap(), Duration::from_secs(600)),
-        broker.unwrap(),
-    )
+    (Connection::new(client.unwrap(), TIMEOUT), broker.unwrap())
 }
 
 async fn next_request(broker: &mut Channel) -> Frame<Request, usize> {
     wire::read_message(&mut broker.input, wire::REQUEST_BYTES_MAX)
         .await
         .unwrap()
+}
+
+async fn send_reply(broker: &mut Channel, id: u64, message: Reply) {
+    let ((frames, queue), data) = (mpsc::unbounded_channel(), Bytes::new());
+    assert!(frames.send(Frame { id, message, data }).is_ok());
+    drop(frames);
+    wire::send_frames(&mut broker.output, queue).await.unwrap();
 }
 
 async fn abandon_write(connection: &Connection, byte: u8) {
@@ -86,12 +91,36 @@ async fn a_progress_report_reaches_the_timeout_that_opened_the_connection() {
     let patience = host_util::testing::PATIENCE;
     let open = async { (connect().await, progress::listener()) };
     let ((_connection, mut broker), listener) = progress::timeout(patience, open).await.unwrap();
-    let (frames, queue) = mpsc::unbounded_channel();
-    let (id, data) = (wire::PROGRESS_ID, Bytes::new());
-    let message: Reply = Ok(Answer::Done);
-    assert!(frames.send(Frame { id, message, data }).is_ok());
-    drop(frames);
-    wire::send_frames(&mut broker.output, queue).await.unwrap();
+    send_reply(&mut broker, wire::PROGRESS_ID, Ok(Answer::Done)).await;
     let reported = tokio::time::timeout(patience, listener.notified());
     reported.await.unwrap();
+}
+
+#[tokio::test]
+async fn only_wait_reports_keep_an_overdue_connection_open() {
+    let (connection, mut broker) = connect().await;
+    let mut overdue = connection.watch_overdue();
+    let pass = async |time| {
+        tokio::time::pause();
+        tokio::time::advance(time).await;
+        tokio::time::resume();
+    };
+    abandon_write(&connection, 1).await;
+    abandon_write(&connection, 2).await;
+    let id = next_request(&mut broker).await.id;
+    for _ in 0..3 {
+        pass(TIMEOUT * 2 / 3).await;
+        let sent = Instant::now();
+        let report = Err(wire::Failure::Unavailable("waiting".into()));
+        send_reply(&mut broker, wire::PROGRESS_ID, report).await;
+        while connection.calls.locked().wait_reported < sent {
+            assert!(connection.is_open());
+            tokio::task::yield_now().await;
+        }
+    }
+    assert!(*overdue.borrow());
+    send_reply(&mut broker, id, Ok(Answer::Done)).await;
+    overdue.wait_for(|it| !it).await.unwrap();
+    pass(TIMEOUT).await;
+    assert!(connection.closed().await.contains("no reply"));
 }
