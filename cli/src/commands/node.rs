@@ -163,7 +163,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
-/// Names the volumes that no node would reach without this one.
+/// Names the volumes that this node serves, or that no other node reaches.
 async fn warn_of_local_volumes(connection: &mut Connection, node: &str) -> Result<(), CliError> {
     let members = list(connection).await?;
     let reply = connection.api.volume_list(VolumeListRequest {}).await?;
@@ -173,6 +173,14 @@ async fn warn_of_local_volumes(connection: &mut Connection, node: &str) -> Resul
             eprintln!(
                 "warning: only {node} reaches volume {0}, and its files are kept. To use them after the removal, run this on a node that has the storage: clusterctl volume add {0} '{1}' --nodes NODE",
                 volume.name, volume.url
+            );
+        }
+        if let Some(server) = volume.served_by.iter().find(|it| it.node == node) {
+            let server = super::volume::show::with_daemons(node, server);
+            eprintln!(
+                "warning: {} serves volume {}, and Baton will no longer protect that; move the storage before you retire the host",
+                user_text::escape::line(&server),
+                volume.name
             );
         }
     }

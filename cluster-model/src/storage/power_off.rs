@@ -85,7 +85,7 @@ impl StopCheck<'_> {
             None | Some(CephAnswer::Yes) => None,
             Some(CephAnswer::No(why)) => {
                 verdict.needs_action = self.others_off().iter().any(|(id, _)| !self.is_down(*id));
-                Some(self.refusal(why))
+                Some(self.refusal(why, answers))
             }
             Some(CephAnswer::Unknown(why)) => Some(format!(
                 "has not confirmed that its daemons may stop: {why}"
@@ -102,7 +102,7 @@ impl StopCheck<'_> {
             // In a cluster shutdown, a silent Ceph has already lost the other hosts.
             let is_too_late = is_shut_down && answers.report.is_none();
             if problem.is_none() && !is_too_late && self.lacks_noout(answers) {
-                problem = Some("does not have the host's noout flag yet".to_owned());
+                problem = Some("is waiting for Baton to set the host's noout flag".to_owned());
             }
         } else if !self.daemons.osds.is_empty() {
             verdict.warning = Some(format!(
@@ -157,21 +157,31 @@ impl StopCheck<'_> {
             .collect()
     }
 
-    fn refusal(&self, why: &str) -> String {
-        let mut others = Vec::new();
-        for (node, _) in self.others_off() {
-            let state = if self.is_down(node) {
-                "down"
+    fn refusal(&self, why: &str, answers: &StopAnswers) -> String {
+        let (mut absent, mut advice) = (Vec::new(), String::new());
+        let off = self.others_off();
+        for &(node, _) in &off {
+            let name = self.state.node_label(node);
+            if self.is_down(node) {
+                absent.push(format!("{name} (down)"));
             } else {
-                "drained"
-            };
-            others.push(format!("{} ({state})", self.state.node_label(node)));
+                absent.push(format!("{name} (drained)"));
+                advice = format!("; finish the maintenance of {name} first, and uncordon it");
+            }
         }
-        if others.is_empty() {
+        let servers = self.state.volume_servers.get(&self.volume.id);
+        for (node, daemons) in servers.into_iter().flat_map(|it| &it.nodes) {
+            if *node != self.node && off.iter().all(|it| it.0 != *node) {
+                let down = (answers.report.iter()).flat_map(|it| noout::osds_down(daemons, it));
+                let name = self.state.node_label(*node);
+                absent.extend(down.map(|id| format!("osd.{id} on {name} (down)")));
+            }
+        }
+        if absent.is_empty() {
             format!("cannot spare its daemons: {why}")
         } else {
-            let others = others.join(", ");
-            format!("cannot spare its daemons together with those of {others}: {why}")
+            let absent = absent.join(", ");
+            format!("cannot spare its daemons together with {absent}: {why}{advice}")
         }
     }
 
@@ -201,7 +211,7 @@ impl StopCheck<'_> {
         let is_complete = report.is_some_and(|it| it.monitors.is_some() && it.osds.is_some());
         match report.and_then(|it| it.recovery.as_ref()) {
             Some(it) if it.degraded_groups > 0 || it.inactive_groups > 0 => Some(format!(
-                "is recovering: {} of {} placement groups are clean, {} object copies are missing",
+                "has not recovered yet: {} of {} placement groups are clean, {} object copies are missing",
                 it.clean_groups, it.groups, it.degraded_objects
             )),
             Some(it) if is_complete && it.groups > 0 => None,

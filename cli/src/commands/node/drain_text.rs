@@ -4,6 +4,7 @@ use proto::admin::{
     DrainMove, DrainPlan, DrainState, DrainStatus, DrainWait, MigrationState, MigrationView,
 };
 
+use super::storage_wait::objection;
 use crate::output;
 
 pub(super) fn progress_text(status: &DrainStatus) -> String {
@@ -166,6 +167,8 @@ fn drain_summary(status: &DrainStatus) -> String {
     } else {
         " --failback"
     };
+    // The quorum's conditions for a power-off would contradict a storage that forbids it.
+    let warning = objection(status).map_or(&status.power_off, |it| &it.problem);
     match status.state() {
         DrainState::Drained => format!(
             "✔ {node} is drained{} · {} migrated{}{}{}\n  to return it to service: clusterctl uncordon {node}{failback}",
@@ -187,7 +190,7 @@ fn drain_summary(status: &DrainStatus) -> String {
                 0 => String::new(),
                 count => format!(" · {count} shut down"),
             },
-            match status.power_off.as_str() {
+            match warning.as_str() {
                 "" => String::new(),
                 why => format!("\n! {why}"),
             }
@@ -235,5 +238,19 @@ mod tests {
             "web did not move to n2: it did not converge; trying n3"
         );
         assert_eq!(retry_text(&history[..1], &history[0]), None);
+    }
+
+    #[test]
+    fn the_storages_objection_replaces_the_quorums_advice() {
+        let status = DrainStatus {
+            state: DrainState::Drained.into(),
+            power_off: "power it off only while n1 stays on; keep n2 powered on".into(),
+            storage: Some(proto::admin::DrainStorage {
+                problem: "keep n2 powered on".into(),
+                ..Default::default()
+            }),
+            ..DrainStatus::default()
+        };
+        assert!(drain_line(&status).contains("\n! keep n2 powered on\n"));
     }
 }

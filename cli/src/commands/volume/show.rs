@@ -83,7 +83,7 @@ pub(super) fn storage_facts(volume: &VolumeView) -> Vec<(String, String)> {
     if !volume.key_limits.is_empty() {
         let limits = volume.key_limits.join("; ");
         let note =
-            format!("with this key, Baton cannot: {limits}. The Ceph guide lists the capabilities");
+            format!("with this key, Baton cannot: {limits}; see docs/how-to/ceph.md#capabilities");
         facts.push(("note".into(), note));
     }
     facts

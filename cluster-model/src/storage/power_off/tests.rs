@@ -147,7 +147,9 @@ fn only_the_first_drained_host_may_stop() {
         assert_eq!(site.safe(), [false, false, true]);
     }
     let verdict = site.verdict(N2);
-    assert!(verdict.needs_action && verdict.problem.unwrap().contains("n3 (drained)"));
+    let problem = verdict.problem.unwrap();
+    assert!(verdict.needs_action && problem.contains("n3 (drained)"));
+    assert!(problem.ends_with("of n3 first, and uncordon it"));
     site.uncordon(N3);
     assert_eq!(site.safe(), [false, true, false]);
 }
@@ -249,4 +251,15 @@ fn a_named_server_stays_on_for_a_vm_that_waits_to_start() {
     site.world
         .done(Command::Scheduling(SchedulingCommand::ShutDownCluster));
     assert_eq!(site.verdict(N2).problem, None);
+}
+
+#[test]
+fn a_refusal_names_the_osd_that_is_down() {
+    let mut site = Site::flagged();
+    site.stop_osd(3);
+    let verdict = site.check(N2).judge(&StopAnswers {
+        report: Some(site.report.clone()),
+        may_stop: Some(CephAnswer::No("unsafe".into())),
+    });
+    assert!(verdict.problem.unwrap().contains("osd.3 on n3 (down)"));
 }

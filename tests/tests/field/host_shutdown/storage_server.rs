@@ -24,7 +24,9 @@ async fn a_file_server_stays_on_while_guests_use_it() -> anyhow::Result<()> {
     );
     let output = cluster.does("drain n2 --skip-storage-check").await?;
     ensure!(!output.contains(SAFE), "{output}");
-    cluster.refuses("-y node remove n2", REASON).await?;
+    for words in [REASON, "warning: n2 serves volume vol-a"] {
+        cluster.refuses("-y node remove n2", words).await?;
+    }
     cluster
         .refuses("-y node maintain n2 --run true", REASON)
         .await?;

@@ -201,6 +201,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "`--timeout` expired. The work continues in the cluster.",
             "A guest ignored a shutdown request, or the cluster ended an operation that made no progress.",
+            "The storage on a drained host cannot spare it, or has not recovered. `clusterctl node show NODE` says why.",
         ],
         next_steps: &[
             "Check `clusterctl operation list` or `clusterctl why vm/NAME`. Wait for running work with \
