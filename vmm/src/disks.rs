@@ -369,6 +369,7 @@ pub use self::VolumeFiles as OtherFiles;
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::path::Path;
 
     use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
@@ -380,7 +381,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn resize(directory: &TempDir, path: &str, bytes: u64) {
-        let file = std::fs::File::create(directory.path().join(path)).unwrap();
+        let file = File::create(directory.path().join(path)).unwrap();
         file.set_len(bytes).unwrap();
     }
 
@@ -430,7 +431,9 @@ mod tests {
             host_util::skip!("direct_io", "the temporary directory has no direct I/O");
             return;
         }
-        let disks = open_disks(&spec, Vec::new(), Vec::new()).await.unwrap();
+        let file = File::options().read(true).write(true).open(path("db.raw"));
+        let local = vec![Some(LocalFile::handed(file.unwrap()).unwrap())];
+        let disks = open_disks(&spec, local, Vec::new()).await.unwrap();
         disks[0].read(0, 4096).await.unwrap();
         let data = vec![1; MIB as usize].into();
         disks[0].write(0, data).await.unwrap();

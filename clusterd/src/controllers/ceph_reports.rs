@@ -58,7 +58,7 @@ async fn poll(member: &Member, term: u64, volume: VolumeId) -> VolumeId {
 }
 
 async fn record(member: &Member, term: u64, volume: VolumeId, report: &CephReport) {
-    let decide = || {
+    let change = || {
         let (state, reports) = (member.state(), member.leader.reports().borrow().clone());
         let hosts = reports
             .iter()
@@ -68,9 +68,9 @@ async fn record(member: &Member, term: u64, volume: VolumeId, report: &CephRepor
         Some((state, command))
     };
     // The command replaces the record, so it must build on everything that earlier leaders have committed.
-    if decide().is_some()
+    if change().is_some()
         && super::leads(&member.log, &mut 0).await
-        && let Some((state, command)) = decide()
+        && let Some((state, command)) = change()
     {
         propose(&member.log, term, &state, "ceph", command).await;
     }
