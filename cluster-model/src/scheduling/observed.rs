@@ -128,7 +128,7 @@ impl Processes {
 
 impl NodeLoad {
     /// Whether the host fails to meet a need that a VM may have.
-    pub fn has_fault(&self) -> bool {
+    pub(crate) fn has_fault(&self) -> bool {
         self.uplinks.values().any(Option::is_some)
             || !self.volumes_down.is_empty()
             || self.processes.is_broker_down
