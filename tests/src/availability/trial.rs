@@ -93,6 +93,13 @@ impl Trial<'_> {
         })
         .await?;
         self.wait_healthy().await.context("before the fault")?;
+        // A start avoids the host while its path is still recovering from the previous row's fault.
+        for number in &numbers {
+            let name = format!("g{number}");
+            if self.site.cluster.vm(&name).await?.node != FAULTY {
+                self.site.cluster.migrate(&name, FAULTY).await?;
+            }
+        }
         guest::hold_work(self.site)?;
         for subject in &self.subjects {
             guest::begin_work(self.site, subject.kind, subject.number).await?;
