@@ -1,5 +1,6 @@
 //! `protocol-model`: checks every history within bounds, or finds a counterexample for each disabled rule.
 
+mod replicas;
 mod reservations;
 mod sessions;
 mod storage_leases;
@@ -11,6 +12,7 @@ use clap::Parser;
 use protocol_model::{Bounds, Counterexample, DEEP, DEFAULT, Mutant, Outcome, exhaust, hunt};
 use serde_json::{Value, json};
 
+use crate::replicas::Replicas;
 use crate::reservations::Reservations;
 use crate::sessions::Sessions;
 use crate::storage_leases::StorageLeases;
@@ -21,20 +23,23 @@ use crate::suite::{Report, Suite};
 #[command(version)]
 struct Args {
     /// Larger bounds, for minutes instead of seconds.
-    #[arg(long, conflicts_with = "mutants")]
+    #[arg(long, group = "check")]
     deep: bool,
     /// Leave out one rule after the other and find the shortest history that breaks; or one, with its history.
-    #[arg(long, value_name = "MUTANT", num_args = 0..=1, ignore_case = true)]
+    #[arg(long, value_name = "MUTANT", num_args = 0..=1, ignore_case = true, group = "check")]
     mutants: Option<Option<Mutant>>,
     /// Check only the model of SCSI reservations, or print the history that breaks it without one rule.
-    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants"])]
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, group = "check")]
     reservations: Option<Option<reservations::Rule>>,
     /// Check only the model of SMB and RBD sessions, or print the history that breaks it without one rule.
-    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants", "reservations"])]
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, group = "check")]
     sessions: Option<Option<sessions::Rule>>,
     /// Check only the model of storage leases, or print the history that breaks it without one rule.
-    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, conflicts_with_all = ["deep", "mutants", "reservations", "sessions"])]
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, group = "check")]
     storage_leases: Option<Option<storage_leases::Rule>>,
+    /// Check only the model of replicas, or print the history that breaks it without one rule.
+    #[arg(long, value_name = "RULE", num_args = 0..=1, ignore_case = true, group = "check")]
+    replicas: Option<Option<replicas::Rule>>,
     /// Print one JSON object on stdout.
     #[arg(long)]
     json: bool,
@@ -50,6 +55,8 @@ fn main() -> ExitCode {
         one_model::<Sessions>(rule, args.json)
     } else if let Some(rule) = args.storage_leases {
         one_model::<StorageLeases>(rule, args.json)
+    } else if let Some(rule) = args.replicas {
+        one_model::<Replicas>(rule, args.json)
     } else {
         bounds(if args.deep { &DEEP } else { &DEFAULT }, args.json)
     };
@@ -68,8 +75,9 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
     let reservations = Report::run::<Reservations>(threads());
     let sessions = Report::run::<Sessions>(threads());
     let storage_leases = Report::run::<StorageLeases>(threads());
+    let replicas = Report::run::<Replicas>(threads());
     if !json {
-        println!("{reservations}\n\n{sessions}\n\n{storage_leases}\n");
+        println!("{reservations}\n\n{sessions}\n\n{storage_leases}\n\n{replicas}\n");
         println!(
             "{:<32} {:>4} {:>6} {:>6} {:>6} {:>6} {:>11} {:>11} {:>5} {:>7}  result",
             "bounds",
@@ -108,6 +116,7 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
         all["reservations"] = reservations.json();
         all["sessions"] = sessions.json();
         all["storage_leases"] = storage_leases.json();
+        all["replicas"] = replicas.json();
         println!("{all}");
     } else {
         println!(
@@ -115,7 +124,8 @@ fn bounds(all: &[Bounds], json: bool) -> bool {
             outcomes.len()
         );
     }
-    held == outcomes.len() && reservations.holds() && sessions.holds() && storage_leases.holds()
+    let reports = [reservations, sessions, storage_leases, replicas];
+    held == outcomes.len() && reports.iter().all(Report::holds)
 }
 
 fn row(outcome: &Outcome) {

@@ -78,6 +78,15 @@ fn probe_in_flight_resumes_a_quiet_source() {
     }
 }
 
+#[test]
+fn restored_log_forgets_a_change_of_roles() {
+    let output = protocol_model(&["--replicas", "RestoreReadsRecord"]);
+    assert!(output.status.success());
+    let said = text(&output.stdout);
+    assert!(said.contains("restores its log"), "{said}");
+    assert!(said.contains("broken: a restore undoes no role"), "{said}");
+}
+
 /// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 

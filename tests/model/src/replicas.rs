@@ -1,0 +1,138 @@
+//! A model of a VM and its replica at two sites, whose logs can each be restored from a backup.
+//!
+//! ```text
+//!  a role change   log ► stop the guest ► record on the volume ► answer the peer, run the guest or accept data
+//!  a cycle         capture a delta ► store it whole ► apply it block by block ► the disk is the new point
+//!  a comparison    start a tracker ► keep the last point ► copy block by block ► a cycle makes the copy consistent
+//! ```
+//!
+//! One number, the *term*, decides the roles: the first site is the primary in even terms, and the second in odd ones.
+//! A failover raises it at the replica, a switch at the primary, and a site that hears a higher term follows it. Two
+//! sites therefore never claim the same term. A primary follows only with its own consent, which a failover withdraws,
+//! so that a compromised first site cannot stop the recovered VM.
+//!
+//! Every step can wait for any length of time, which is how a link fails. A delta can arrive late and repeatedly.
+//!
+//! **Assumptions:** a restore ends the site's guest and leaves its volume as it is. Each site has one writer at a
+//! time, which the other models establish with tokens and fences.
+//!
+//! **Not modeled:** several disks, the parts of a delta, more than one older point, and retention. Liveness is not
+//! checked, apart from the reachability of goals.
+
+mod data;
+mod properties;
+mod roles;
+mod rules;
+mod scenarios;
+mod state;
+mod step;
+
+use stateright::{Model, Property};
+
+pub(crate) use rules::Rule;
+use scenarios::Scenario;
+use state::{SITES, State};
+use step::{Action, Step};
+
+use crate::suite::Suite;
+
+/// The model's parameters.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicas {
+    scenario: Scenario,
+    /// The rule that is left out.
+    without: Option<Rule>,
+}
+
+impl Replicas {
+    fn keeps(&self, rule: Rule) -> bool {
+        self.without != Some(rule)
+    }
+
+    /// Whether a step may proceed as far as one rule is concerned.
+    fn obeys(&self, rule: Rule, is_met: bool) -> bool {
+        is_met || !self.keeps(rule)
+    }
+}
+
+impl Suite for Replicas {
+    type Rule = Rule;
+
+    const HEADING: &'static str = "replica scenario";
+
+    fn scenarios() -> Vec<(&'static str, Self)> {
+        let without = None;
+        Vec::from(scenarios::ALL.map(|scenario| (scenario.name, Self { scenario, without })))
+    }
+
+    fn without(rule: Rule) -> Self {
+        Self {
+            scenario: rule.scenario(),
+            without: Some(rule),
+        }
+    }
+}
+
+impl Model for Replicas {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::new(self.scenario.budget, self.scenario.consents)]
+    }
+
+    fn actions(&self, _: &State, steps: &mut Vec<Step>) {
+        for site in SITES {
+            steps.extend(Action::ALL.map(|action| Step { site, action }));
+        }
+    }
+
+    fn next_state(&self, state: &State, Step { site, action }: Step) -> Option<State> {
+        let mut next = *state;
+        match action {
+            Action::Start => self.start(&mut next, site),
+            Action::Stop => next.stop(site),
+            Action::FailOver => next.fail_over(site, self.keeps(Rule::FailoverWithdrawsConsent)),
+            Action::Switch => self.switch(&mut next, site),
+            Action::Consent => next.consent(site),
+            Action::Record => self.record(&mut next, site),
+            Action::Hear => self.hear(&mut next, site),
+            Action::HearForgery => self.hear_forgery(&mut next, site),
+            Action::GiveUp => next.give_up(site),
+            Action::LosePower => self.lose_power(&mut next, site),
+            Action::BackUp => next.back_up(site),
+            Action::Restore => self.restore(&mut next, site),
+            Action::Write(block) => next.write(site, block),
+            Action::Capture => self.capture(&mut next, site),
+            Action::Receive(slot) => self.receive(&mut next, site, slot),
+            Action::Apply => self.apply(&mut next, site),
+            Action::Keep => self.keep(&mut next, site),
+            Action::Revert => self.revert(&mut next, site),
+            Action::BeginComparison => self.begin_comparison(&mut next, site),
+            Action::Compare => self.compare(&mut next, site),
+        }?;
+        (next != *state).then_some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let always = |(name, holds)| Property::always(name, holds);
+        let sometimes = |(name, holds)| Property::sometimes(name, holds);
+        if let Some(rule) = self.without {
+            return vec![always(rule.harm())];
+        }
+        let invariants = properties::INVARIANTS.into_iter().map(always);
+        let goals = self.scenario.goals.iter().copied().map(sometimes);
+        invariants.chain(goals).collect()
+    }
+}
+
+/// Ends a step that is not possible.
+fn require(is_met: bool) -> Option<()> {
+    is_met.then_some(())
+}
+
+/// Takes one event from a budget.
+fn spend(left: &mut u8) -> Option<()> {
+    *left = left.checked_sub(1)?;
+    Some(())
+}
