@@ -148,6 +148,12 @@ pub fn tested_programs() -> std::io::Result<PathBuf> {
     std::env::var_os("BATON_PROGRAMS").map_or(Ok(Profile::Dev.folder()), std::path::absolute)
 }
 
+/// Builds the named programs, and returns [`tested_programs`].
+pub fn for_clusters(names: &[&str]) -> anyhow::Result<PathBuf> {
+    programs(Profile::Dev, names)?;
+    Ok(tested_programs()?)
+}
+
 /// Returns the command that builds all programs and tests.
 pub fn everything() -> Command {
     let mut command = cargo();

@@ -5,8 +5,7 @@ use std::process::Command;
 
 use clap::Subcommand;
 
-use crate::build::{self, Profile};
-use crate::{conda, web};
+use crate::{build, conda, web};
 
 /// Subcommands of `cargo xtask terraform`.
 #[derive(Subcommand)]
@@ -37,7 +36,7 @@ fn check() -> anyhow::Result<()> {
 }
 
 fn test(args: &[String]) -> anyhow::Result<()> {
-    let programs = build::programs(Profile::Dev, &build::PROGRAMS)?;
+    let programs = build::for_clusters(&build::PROGRAMS)?;
     conda::install("opentofu", "tofu")?;
     // The path of Cargo's own output depends on the host's architecture.
     build::run(

@@ -6,8 +6,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use clap::Subcommand;
 
-use crate::build::{self, Profile};
-use crate::conda;
+use crate::{build, conda};
 
 /// Subcommands of `cargo xtask web`.
 #[derive(Subcommand)]
@@ -46,7 +45,7 @@ pub fn run(task: &Task) -> anyhow::Result<()> {
         Task::Check => check_console().and_then(|()| check_python()),
         Task::Browser { args } => {
             let names = [&PROGRAMS[..], &["test-domain"]].concat();
-            let programs = build::programs(Profile::Dev, &names)?;
+            let programs = build::for_clusters(&names)?;
             build::run(
                 npm()?
                     .args(["test", "--"])
@@ -55,7 +54,7 @@ pub fn run(task: &Task) -> anyhow::Result<()> {
             )
         }
         Task::GoClient => {
-            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            let programs = build::for_clusters(&PROGRAMS)?;
             conda::install("go-nocgo", "go")?;
             build::run(python("pip")?.args(["install", "--quiet", OPENAPI_GENERATOR]))?;
             build::run(
@@ -65,7 +64,7 @@ pub fn run(task: &Task) -> anyhow::Result<()> {
             )
         }
         Task::Api { args } => {
-            let programs = build::programs(Profile::Dev, &PROGRAMS)?;
+            let programs = build::for_clusters(&PROGRAMS)?;
             conda::install("grpcurl", "grpcurl")?;
             build::run(python("pytest")?.args(args).env("BATON_PROGRAMS", programs))
         }
