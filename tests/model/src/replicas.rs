@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  a role change   log ► stop the guest ► record on the volume ► answer the peer, run the guest or accept data
-//!  a cycle         capture a delta ► store it whole ► apply it block by block ► the disk is the new point
-//!  a comparison    start a tracker ► keep the last point ► copy block by block ► a cycle makes the copy consistent
+//!  a pass          start a tracker ► take a snapshot ► send the blocks in order ► the disk has a new base
+//!                  if every block came from the snapshot, the receiver also keeps its disk as the newest point
 //! ```
 //!
 //! One number, the *term*, decides the roles: the first site is the primary in even terms, and the second in odd ones.
@@ -11,13 +11,12 @@
 //! sites therefore never claim the same term. A primary follows only with its own consent, which a failover withdraws,
 //! so that a compromised first site cannot stop the recovered VM.
 //!
-//! Every step can wait for any length of time, which is how a link fails. A delta can arrive late and repeatedly.
+//! Every step can wait for any length of time, which is how a link fails. A block can arrive late and repeatedly.
 //!
-//! **Assumptions:** a restore ends the site's guest and leaves its volume as it is. Each site has one writer at a
-//! time, which the other models establish with tokens and fences.
+//! **Assumptions:** a restore ends the site's guest, and leaves its volume, its snapshots and a pending revert as they are.
+//! Each site has one writer at a time, which the other models establish with tokens and fences.
 //!
-//! **Not modeled:** several disks, the parts of a delta, more than one older point, and retention. Liveness is not
-//! checked, apart from the reachability of goals.
+//! **Not modeled:** several disks, older points, and retention. Liveness is not checked, apart from the reachability of goals.
 
 mod data;
 mod properties;
@@ -92,7 +91,7 @@ impl Model for Replicas {
         match action {
             Action::Start => self.start(&mut next, site),
             Action::Stop => next.stop(site),
-            Action::FailOver => next.fail_over(site, self.keeps(Rule::FailoverWithdrawsConsent)),
+            Action::FailOver => self.fail_over(&mut next, site),
             Action::Switch => self.switch(&mut next, site),
             Action::Consent => next.consent(site),
             Action::Record => self.record(&mut next, site),
@@ -104,12 +103,12 @@ impl Model for Replicas {
             Action::Restore => self.restore(&mut next, site),
             Action::Write(block) => next.write(site, block),
             Action::Capture => self.capture(&mut next, site),
+            Action::Release => next.release(site),
+            Action::Begin => self.begin(&mut next, site),
+            Action::Send => next.send(site),
             Action::Receive(slot) => self.receive(&mut next, site, slot),
-            Action::Apply => self.apply(&mut next, site),
-            Action::Keep => self.keep(&mut next, site),
+            Action::Acknowledge => next.acknowledge(site),
             Action::Revert => self.revert(&mut next, site),
-            Action::BeginComparison => self.begin_comparison(&mut next, site),
-            Action::Compare => self.compare(&mut next, site),
         }?;
         (next != *state).then_some(next)
     }

@@ -1,124 +1,87 @@
 //! The steps that change a disk. Each returns `None` if it is not possible.
 
-use super::state::{BLOCKS, Contents, Delta, PointId, SiteId, State, Tracker, peer};
+use super::state::{BLOCKS, Incoming, Outgoing, Part, PassId, SiteId, State, Tracker, peer};
 use super::{Replicas, Rule, require, spend};
 
 impl Replicas {
-    /// Starts a tracker and copies the changes since a point that the peer has reported, in one pause.
     pub(super) fn capture(&self, state: &mut State, id: SiteId) -> Option<()> {
-        require(state.can_send(id))?;
-        let (site, other) = (state.sites[id], state.sites[peer(id)]);
-        let mut trackers = site.log.trackers.into_iter().flatten();
-        let (base, theirs) = trackers.find_map(|it| Some((it, other.changed_since(it.since)?)))?;
-        spend(&mut state.budget.deltas)?;
-        let point = self.new_point(state, id);
-        let has_union = self.keeps(Rule::SendBothSidesChanges);
-        let delta = Delta {
-            term: site.log.role.term,
-            base: base.since,
-            point,
-            blocks: BLOCKS.map(|block| base.changed[block] || (has_union && theirs[block])),
-            disk: site.volume.disk,
-        };
-        state.sites[id].log.trackers = [Some(Tracker::new(point)), Some(base)];
-        state.link = [Some(delta), state.link[0]];
+        require(state.can_send(id) && state.sites[id].log.outgoing.is_none())?;
+        spend(&mut state.budget.passes)?;
+        let pass = self.new_pass(state, id);
+        let site = &mut state.sites[id];
+        site.log.trackers = [Some(Tracker::new(pass)), site.log.trackers[0]];
+        site.log.outgoing = Some(Outgoing {
+            pass,
+            instant: site.volume.disk,
+            has_snapshot: true,
+        });
         Some(())
     }
 
-    fn new_point(&self, state: &mut State, id: SiteId) -> PointId {
-        if self.keeps(Rule::RandomPointIds) {
-            state.last_id += 1;
-            state.last_id
+    fn new_pass(&self, state: &mut State, id: SiteId) -> PassId {
+        let last = if self.keeps(Rule::RandomPassIds) {
+            &mut state.last_id
         } else {
-            state.sites[id].log.points += 1;
-            state.sites[id].log.points
-        }
+            &mut state.sites[id].log.passes
+        };
+        *last += 1;
+        *last
+    }
+
+    /// The peer records the pass. It asks for the changes since its base, or for a comparison.
+    pub(super) fn begin(&self, state: &mut State, id: SiteId) -> Option<()> {
+        let (sender, receiver) = (state.sites[id], state.sites[peer(id)]);
+        let outgoing = sender.log.outgoing.filter(|_| state.can_send(id))?;
+        require(receiver.is_recorded() && receiver.log.role.term == sender.log.role.term)?;
+        require(receiver.log.base != Some(outgoing.pass))?;
+        require(receiver.log.incoming.map(|it| it.pass) != Some(outgoing.pass))?;
+        let base = receiver.log.base;
+        let tracked = base.filter(|base| sender.log.tracker(*base).is_some());
+        let any = sender.log.trackers[0].map(|it| it.since);
+        let since = tracked.or(any.filter(|_| !self.keeps(Rule::CheckBase)));
+        let log = &mut state.sites[peer(id)].log;
+        log.base = since;
+        log.incoming = Some(Incoming {
+            pass: outgoing.pass,
+            instant: outgoing.instant,
+            since,
+            position: 0,
+            is_exact: true,
+        });
+        Some(())
     }
 
     pub(super) fn receive(&self, state: &mut State, id: SiteId, slot: usize) -> Option<()> {
-        let (delta, site) = (state.link[slot]?, state.sites[id]);
-        require(usize::from(delta.term % 2) == peer(id))?;
-        require(site.is_recorded() && site.volume.stored.is_none())?;
-        require(self.obeys(Rule::CheckTerm, delta.term == site.log.role.term))?;
-        require(self.obeys(Rule::CheckBase, site.changed_since(delta.base).is_some()))?;
-        let is_kept =
-            site.volume.contents != Contents::Own || site.volume.kept == Some(site.volume.disk);
-        require(self.obeys(Rule::KeepOwnWrites, is_kept))?;
-        state.sites[id].volume.stored = Some(delta);
-        Some(())
-    }
-
-    /// Continues after a failover or a restore, because the delta is on the volume.
-    pub(super) fn apply(&self, state: &mut State, id: SiteId) -> Option<()> {
+        let part = state.link[slot].filter(|it| it.to == id)?;
+        let mut incoming = state.sites[id].log.incoming?;
+        let is_expected = (part.pass, part.since) == (incoming.pass, incoming.since);
+        require(self.obeys(Rule::CheckPass, is_expected))?;
+        require(self.obeys(Rule::CheckPosition, part.block <= incoming.position))?;
+        if let Some(value) = part.value {
+            state.sites[id].volume.disk[part.block] = value;
+            state.history.has_lost_write |= state.history.has_unkept_writes[id];
+        }
+        incoming.is_exact &= part.is_exact || !self.keeps(Rule::PointNeedsSnapshot);
+        incoming.position = incoming.position.max(part.block + 1);
         let site = &mut state.sites[id];
-        let (delta, disk) = (site.volume.stored?, site.volume.disk);
-        let is_due = |block: &usize| delta.blocks[*block] && disk[*block] != delta.disk[*block];
-        match BLOCKS.into_iter().find(is_due) {
-            Some(block) => state.overwrite(id, block, delta.disk[block]),
-            None => {
-                state.history.has_wrong_point |= disk != delta.disk;
-                site.volume.contents = Contents::Point(delta.point);
-                (site.volume.stored, site.log.trackers) = (None, [None; 2]);
+        site.log.incoming = Some(incoming).filter(|it| it.position < BLOCKS.len());
+        if site.log.incoming.is_none() {
+            site.log.base = Some(incoming.pass);
+            if incoming.is_exact {
+                site.volume.point = site.volume.disk;
+                state.history.has_wrong_point |= site.volume.disk != incoming.instant;
             }
         }
         Some(())
     }
 
-    pub(super) fn keep(&self, state: &mut State, id: SiteId) -> Option<()> {
-        require(!state.is_primary(id))?;
-        let site = &mut state.sites[id];
-        require(site.is_recorded() && self.obeys(Rule::KeepOnlyWhole, site.volume.is_whole()))?;
-        site.volume.kept = Some(site.volume.disk);
-        state.history.has_unkept_writes[id] = false;
-        Some(())
-    }
-
-    /// A failover chooses the older point, or finds a comparison unfinished.
+    /// The first step of a start.
     pub(super) fn revert(&self, state: &mut State, id: SiteId) -> Option<()> {
-        require(state.is_primary(id))?;
         let site = &mut state.sites[id];
-        require(site.is_recorded() && site.volume.stored.is_none())?;
-        let kept = site.volume.kept?;
-        let tracker = match site.volume.contents {
-            Contents::Own => return None,
-            Contents::Point(point) => Some(Tracker::new(point)),
-            Contents::Compared { .. } => None,
-        };
-        site.log.trackers = [tracker, None];
-        for block in BLOCKS {
-            if site.volume.disk[block] != kept[block] && self.keeps(Rule::TrackBeforeRevert) {
-                site.log.mark(block);
-            }
-        }
-        (site.volume.disk, site.volume.contents) = (kept, Contents::Own);
-        Some(())
-    }
-
-    pub(super) fn begin_comparison(&self, state: &mut State, id: SiteId) -> Option<()> {
-        let other = state.sites[peer(id)].volume;
-        require(state.can_send(id) && other.stored.is_none())?;
-        let is_kept = other.is_compared() || other.kept == Some(other.disk);
-        require(self.obeys(Rule::KeepBeforeComparison, is_kept))?;
-        spend(&mut state.budget.comparisons)?;
-        let since = self.new_point(state, id);
-        state.sites[id].log.trackers = [Some(Tracker::new(since)), None];
-        state.sites[peer(id)].volume.contents = Contents::Compared { since, blocks: 0 };
-        Some(())
-    }
-
-    /// Reads the live disk, without a snapshot.
-    pub(super) fn compare(&self, state: &mut State, id: SiteId) -> Option<()> {
-        let Contents::Compared { since, blocks } = state.sites[peer(id)].volume.contents else {
-            return None;
-        };
-        require(state.can_send(id) && blocks < BLOCKS.len())?;
-        state.sites[id].log.tracker(since)?;
-        state.overwrite(peer(id), blocks, state.sites[id].volume.disk[blocks]);
-        let blocks = blocks + 1;
-        state.sites[peer(id)].volume.contents = Contents::Compared { since, blocks };
-        if blocks == BLOCKS.len() && !self.keeps(Rule::TrackBeforeComparison) {
-            state.sites[id].log.trackers = [Some(Tracker::new(since)), None];
-        }
+        require(self.obeys(Rule::RecordBeforeStart, site.is_recorded()))?;
+        require(std::mem::take(&mut site.volume.reverts))?;
+        site.volume.disk = site.volume.point;
+        state.history.has_lost_write |= state.history.has_unkept_writes[id];
         Some(())
     }
 }
@@ -136,19 +99,51 @@ impl State {
         Some(())
     }
 
-    /// Whether this site is the primary of the term that both volumes record.
-    fn can_send(&self, id: SiteId) -> bool {
-        let (site, other) = (&self.sites[id], &self.sites[peer(id)]);
-        let is_agreed =
-            site.is_recorded() && other.is_recorded() && site.log.role.term == other.log.role.term;
-        is_agreed
-            && self.is_primary(id)
-            && site.volume.contents == Contents::Own
-            && site.volume.stored.is_none()
+    pub(super) fn release(&mut self, id: SiteId) -> Option<()> {
+        self.sites[id].log.outgoing.as_mut()?.has_snapshot = false;
+        Some(())
     }
 
-    fn overwrite(&mut self, id: SiteId, block: usize, value: u8) {
-        self.sites[id].volume.disk[block] = value;
-        self.history.has_lost_write |= self.history.has_unkept_writes[id];
+    /// Reads the snapshot, or the live disk once that is gone.
+    pub(super) fn send(&mut self, id: SiteId) -> Option<()> {
+        let site = self.sites[id];
+        let (outgoing, incoming) = (site.log.outgoing?, self.sites[peer(id)].log.incoming?);
+        require(self.can_send(id) && outgoing.pass == incoming.pass)?;
+        // A block may also be sent ahead of the receiver's position, which a restart has reset.
+        let is_sent = |it: Part| it.pass == outgoing.pass && it.block == incoming.position;
+        let block = incoming.position + usize::from(self.link[0].is_some_and(is_sent));
+        let source = if outgoing.has_snapshot {
+            outgoing.instant
+        } else {
+            site.volume.disk
+        };
+        let value = *source.get(block)?;
+        let is_due = match incoming.since {
+            Some(since) => site.log.tracker(since)?.changed[block],
+            None => value != self.sites[peer(id)].volume.disk[block],
+        };
+        let part = Part {
+            to: peer(id),
+            pass: outgoing.pass,
+            since: incoming.since,
+            block,
+            value: is_due.then_some(value),
+            is_exact: outgoing.has_snapshot,
+        };
+        self.link = [Some(part), self.link[0]];
+        Some(())
+    }
+
+    pub(super) fn acknowledge(&mut self, id: SiteId) -> Option<()> {
+        let base = self.sites[peer(id)].log.base;
+        let log = &mut self.sites[id].log;
+        require(base == Some(log.outgoing.take()?.pass))?;
+        log.trackers[1] = None;
+        Some(())
+    }
+
+    fn can_send(&self, id: SiteId) -> bool {
+        let site = &self.sites[id];
+        self.is_primary(id) && site.is_recorded() && !site.volume.reverts
     }
 }

@@ -1,19 +1,18 @@
 //! The invariants, and the goals that show that the protocol does its work.
 
 use super::Replicas;
-use super::state::{Contents, SITES, State};
+use super::state::{SITES, State};
 
 /// A named predicate.
 pub(super) type Condition = (&'static str, fn(&Replicas, &State) -> bool);
 
-pub(super) const INVARIANTS: [Condition; 7] = [
+pub(super) const INVARIANTS: [Condition; 6] = [
     ONE_COPY,
     LASTING_ROLE,
     CONSENTED,
     NO_LOST_WRITE,
     EXACT_POINT,
     ONE_INSTANT,
-    HAS_POINT,
 ];
 
 /// A site may run a superseded copy if it had power at the failover, if its wait has ended, or if it does not consent.
@@ -49,19 +48,15 @@ pub(super) const ONE_INSTANT: Condition = (
     |_, state| {
         state.sites.iter().all(|site| {
             let started = site.is_running.then_some(site.volume.disk);
-            let mut disks = started.into_iter().chain(site.volume.kept);
+            let mut disks = started.into_iter().chain([site.volume.point]);
             disks.all(|disk| state.history.has_seen(disk))
         })
     },
 );
 
-pub(super) const HAS_POINT: Condition = ("each site always has a point", |_, state| {
-    state.sites.iter().all(|it| it.volume.newest().is_some())
-});
-
 pub(super) const CAUGHT_UP: Condition = ("the replica has every write", |_, state| {
     let [first, second] = state.sites.map(|it| it.volume);
-    state.budget.writes == 0 && second.is_whole() && first.disk == second.disk
+    state.budget.writes == 0 && first.disk == second.point
 });
 
 pub(super) const OVERLAP: Condition = ("a site that is cut off keeps running", |_, state| {
@@ -75,9 +70,7 @@ pub(super) const REVERSED: Condition = (
         let has_other_writes = first
             .kept
             .is_some_and(|it| it != [0, 0] && it != first.disk);
-        matches!(first.contents, Contents::Point(_))
-            && first.disk == second.disk
-            && has_other_writes
+        first.point == second.disk && has_other_writes
     },
 );
 

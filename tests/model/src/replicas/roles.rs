@@ -1,6 +1,6 @@
 //! The steps that decide where the VM runs. Each returns `None` if it is not possible.
 
-use super::state::{Contents, SiteId, State, Tracker, peer};
+use super::state::{SiteId, State, Tracker, peer};
 use super::{Replicas, Rule, require, spend};
 
 impl Replicas {
@@ -8,29 +8,62 @@ impl Replicas {
         require(state.is_primary(id))?;
         let site = &mut state.sites[id];
         require(!site.asks && self.obeys(Rule::RecordBeforeStart, site.is_recorded()))?;
-        require(self.obeys(Rule::ApplyBeforeStart, site.volume.stored.is_none()))?;
-        require(self.obeys(Rule::RevertAfterComparison, !site.volume.is_compared()))?;
-        if let Contents::Point(point) = site.volume.contents {
-            site.log.trackers = [Some(Tracker::new(point)), None];
-        }
-        (site.volume.contents, site.is_running) = (Contents::Own, true);
+        require(self.obeys(Rule::RevertBeforeStart, !site.volume.reverts))?;
+        site.is_running = true;
         state.history.used[id] = site.log.role.term;
         Some(())
     }
 
-    /// The peer has reported a point, and the primary's tracker of that point is empty.
+    /// Needs no answer from the peer, not even after a restore.
+    pub(super) fn fail_over(&self, state: &mut State, id: SiteId) -> Option<()> {
+        require(!state.is_primary(id) && state.sites[id].is_recorded())?;
+        spend(&mut state.budget.failovers)?;
+        let term = state.sites[id].log.role.term + 1;
+        self.take_over(state, id, term);
+        let site = &mut state.sites[id];
+        site.log.role.consents &= !self.keeps(Rule::FailoverWithdrawsConsent);
+        site.asks = false;
+        state.history.has_allowed[id] = false;
+        let other = &state.sites[peer(id)];
+        state.history.may_overlap[peer(id)] |= !other.asks;
+        // Both administrators may fail over, each believing that the other site is gone.
+        state.history.may_overlap[id] |= other.log.role.term > term;
+        Some(())
+    }
+
+    fn take_over(&self, state: &mut State, id: SiteId, term: u8) {
+        let other = state.sites[peer(id)].log;
+        let site = &mut state.sites[id];
+        let base = site.log.base.take();
+        let is_handover = other.role.term == term && other.handover == base;
+        let tracked = base.filter(|_| is_handover);
+        site.log.trackers = [tracked.map(Tracker::new), None];
+        site.log.role.term = term;
+        site.log
+            .incoming
+            .take_if(|_| self.keeps(Rule::TakeoverEndsPass));
+        (site.log.handover, site.volume.reverts) = (None, true);
+    }
+
+    /// The peer has made a point of a pass, and the primary's tracker of that pass is empty.
     pub(super) fn switch(&self, state: &mut State, id: SiteId) -> Option<()> {
         let (site, other) = (state.sites[id], state.sites[peer(id)]);
-        require(state.is_primary(id) && site.is_recorded() && site.log.role.consents)?;
+        require(state.is_primary(id) && site.is_recorded() && !site.volume.reverts)?;
         require(other.is_recorded() && other.log.role.term == site.log.role.term)?;
-        let Contents::Point(point) = other.volume.contents else {
-            return None;
-        };
-        let is_sent = site.changed_since(point) == Some([false; 2]) && site.volume.is_whole();
+        require(other.volume.point == other.volume.disk && other.log.incoming.is_none())?;
+        let tracker = site.log.tracker(other.log.base?)?;
+        let is_sent = tracker.changed == [false; 2];
         require(!site.is_running && self.obeys(Rule::SendAllBeforeSwitch, is_sent))?;
         spend(&mut state.budget.switches)?;
         state.history.has_lost_write |= other.volume.disk != site.volume.disk;
-        state.sites[id].log.role.term += 1;
+        let site = &mut state.sites[id];
+        site.log.role.term += 1;
+        site.log.role.consents = id == 1 || self.scenario.consents;
+        (site.log.trackers, site.log.outgoing) = ([None; 2], None);
+        (site.log.base, site.log.handover) = (other.log.base, other.log.base);
+        site.volume.point = site.volume.disk;
+        state.history.has_allowed[id] = site.log.role.consents;
+        state.history.has_unkept_writes[id] = false;
         Some(())
     }
 
@@ -39,6 +72,14 @@ impl Replicas {
         let site = &mut state.sites[id];
         require(is_primary || self.obeys(Rule::StopBeforeRecord, !site.is_running))?;
         site.volume.role = site.log.role;
+        if std::mem::take(&mut site.log.must_keep) && self.keeps(Rule::KeepOwnWrites) {
+            // A disk that still awaits its revert is kept too, but not as the point for a failover.
+            if !std::mem::take(&mut site.volume.reverts) {
+                site.volume.point = site.volume.disk;
+            }
+            site.volume.kept = Some(site.volume.disk);
+            state.history.has_unkept_writes[id] = false;
+        }
         state.history.may_overlap[id] &= is_primary;
         Some(())
     }
@@ -71,7 +112,20 @@ impl Replicas {
             return;
         }
         history.has_forced_stop |= is_primary && !history.has_allowed[id];
-        site.log.role.term = term;
+        match (is_primary, usize::from(term % 2) == id) {
+            (false, true) if site.is_recorded() => {
+                self.take_over(state, id, term);
+                // Only a complete handover leaves a tracker, and the peer's right to take the VM back.
+                let log = &mut state.sites[id].log;
+                log.role.consents &= log.trackers[0].is_some();
+            }
+            (false, true) => {}
+            (_, is_next_primary) => {
+                site.log.role.term = term;
+                site.log.must_keep |= is_primary && !is_next_primary;
+                site.log.forget_passes();
+            }
+        }
     }
 
     pub(super) fn lose_power(&self, state: &mut State, id: SiteId) -> Option<()> {
@@ -86,14 +140,20 @@ impl Replicas {
         let site = &mut state.sites[id];
         site.log = site.backup.take()?;
         (site.is_running, site.asks) = (false, true);
-        if self.keeps(Rule::RestoreReadsRecord) {
+        if self.keeps(Rule::RestoreReadsRecord) && site.log.role.term <= site.volume.role.term {
+            // The volume's role took effect after the guest's writes had been kept.
+            site.log.must_keep = false;
             site.log.role = site.volume.role;
         }
-        if self.keeps(Rule::RestoreDropsTrackers) {
-            site.log.trackers = [None; 2];
+        // The restore of a pending revert is an assumption, but a failover that is lost needs none.
+        site.volume.reverts &= usize::from(site.log.role.term % 2) == id || site.log.must_keep;
+        let trackers = site.log.trackers;
+        site.log.forget_passes();
+        if !self.keeps(Rule::RestoreDropsTrackers) {
+            site.log.trackers = trackers;
         }
         // A decision that had not reached the volume is lost with the log, and so is its withdrawal of consent.
-        state.history.has_allowed[id] |= site.volume.role.consents;
+        state.history.has_allowed[id] |= site.log.role.consents;
         state.history.may_overlap[id] = false;
         Some(())
     }
@@ -102,22 +162,6 @@ impl Replicas {
 impl State {
     pub(super) fn stop(&mut self, id: SiteId) -> Option<()> {
         require(std::mem::take(&mut self.sites[id].is_running))
-    }
-
-    /// Needs no answer from the peer, not even after a restore.
-    pub(super) fn fail_over(&mut self, id: SiteId, withdraws_consent: bool) -> Option<()> {
-        require(!self.is_primary(id) && self.sites[id].is_recorded())?;
-        spend(&mut self.budget.failovers)?;
-        let site = &mut self.sites[id];
-        site.log.role.term += 1;
-        site.log.role.consents &= !withdraws_consent;
-        site.asks = false;
-        self.history.has_allowed[id] = false;
-        let other = &self.sites[peer(id)];
-        self.history.may_overlap[peer(id)] |= !other.asks;
-        // Both administrators may fail over, each believing that the other site is gone.
-        self.history.may_overlap[id] |= other.log.role.term > self.sites[id].log.role.term;
-        Some(())
     }
 
     pub(super) fn consent(&mut self, id: SiteId) -> Option<()> {

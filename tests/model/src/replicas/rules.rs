@@ -25,28 +25,22 @@ pub(crate) enum Rule {
     RestoreDropsTrackers,
     /// A switch commits only when the peer has every write.
     SendAllBeforeSwitch,
-    /// Point IDs are random, because a restored log repeats its indices.
-    RandomPointIds,
-    /// A delta is accepted only in the term in which it was captured.
-    CheckTerm,
-    /// A delta is accepted only on its base.
+    /// Pass IDs are random, because a restored log repeats its indices.
+    RandomPassIds,
+    /// A pass sends only changes if the sender has a tracker of the receiver's base.
     CheckBase,
-    /// A guest starts only after the stored delta is applied.
-    ApplyBeforeStart,
-    /// A disk that is partly applied or compared is not kept as a point.
-    KeepOnlyWhole,
-    /// A disk on which a guest has run gets a snapshot before the first delta.
+    /// A block is accepted only in its own pass.
+    CheckPass,
+    /// A block is accepted only after all earlier ones.
+    CheckPosition,
+    /// A pass makes a point only if every block came from its snapshot.
+    PointNeedsSnapshot,
+    /// A site that becomes the primary accepts no more blocks.
+    TakeoverEndsPass,
+    /// A guest starts only after its disk has returned to the point.
+    RevertBeforeStart,
+    /// A former primary keeps its disk as a point before it records its new role.
     KeepOwnWrites,
-    /// The first delta after a reversal also has the blocks that changed at the receiver.
-    SendBothSidesChanges,
-    /// A failover starts its tracker before it reverts to an older point.
-    TrackBeforeRevert,
-    /// The receiver keeps its last point before a comparison.
-    KeepBeforeComparison,
-    /// The sender starts a tracker before a comparison.
-    TrackBeforeComparison,
-    /// A failover during a comparison starts from the kept point.
-    RevertAfterComparison,
 }
 
 impl Rule {
@@ -60,16 +54,12 @@ impl Rule {
             }
             Rule::SendAllBeforeSwitch | Rule::KeepOwnWrites => properties::NO_LOST_WRITE,
             Rule::RestoreDropsTrackers
-            | Rule::RandomPointIds
-            | Rule::CheckTerm
+            | Rule::RandomPassIds
             | Rule::CheckBase
-            | Rule::SendBothSidesChanges
-            | Rule::TrackBeforeRevert
-            | Rule::TrackBeforeComparison => properties::EXACT_POINT,
-            Rule::ApplyBeforeStart | Rule::KeepOnlyWhole | Rule::RevertAfterComparison => {
-                properties::ONE_INSTANT
-            }
-            Rule::KeepBeforeComparison => properties::HAS_POINT,
+            | Rule::CheckPass
+            | Rule::CheckPosition
+            | Rule::PointNeedsSnapshot => properties::EXACT_POINT,
+            Rule::TakeoverEndsPass | Rule::RevertBeforeStart => properties::ONE_INSTANT,
         }
     }
 
@@ -83,19 +73,14 @@ impl Rule {
             | Rule::RestoreReadsRecord => scenarios::ROLES,
             Rule::StopNeedsConsent => scenarios::NO_CONSENT,
             Rule::FailoverWithdrawsConsent => scenarios::FORGERY,
-            Rule::RestoreDropsTrackers | Rule::RandomPointIds | Rule::CheckBase => {
-                scenarios::CYCLES
-            }
-            Rule::SendAllBeforeSwitch
-            | Rule::CheckTerm
-            | Rule::ApplyBeforeStart
-            | Rule::KeepOwnWrites
-            | Rule::SendBothSidesChanges
-            | Rule::TrackBeforeRevert => scenarios::GOING_BACK,
-            Rule::KeepOnlyWhole
-            | Rule::KeepBeforeComparison
-            | Rule::TrackBeforeComparison
-            | Rule::RevertAfterComparison => scenarios::COMPARISON,
+            Rule::RestoreDropsTrackers
+            | Rule::RandomPassIds
+            | Rule::CheckBase
+            | Rule::CheckPass
+            | Rule::CheckPosition
+            | Rule::PointNeedsSnapshot => scenarios::CYCLES,
+            Rule::SendAllBeforeSwitch | Rule::KeepOwnWrites => scenarios::GOING_BACK,
+            Rule::TakeoverEndsPass | Rule::RevertBeforeStart => scenarios::INTERRUPTED,
         }
     }
 }

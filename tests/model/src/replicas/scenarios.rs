@@ -2,7 +2,7 @@
 
 use super::properties::{self as goal, Condition};
 
-/// The bounds of one check. Starts, stops, answers, snapshots and repeated deliveries have no limit.
+/// The bounds of one check. Starts, stops, answers and repeated deliveries have no limit.
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -17,8 +17,7 @@ pub(super) struct Scenario {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Budget {
     pub(super) writes: u8,
-    pub(super) deltas: u8,
-    pub(super) comparisons: u8,
+    pub(super) passes: u8,
     pub(super) failovers: u8,
     pub(super) switches: u8,
     pub(super) consents: u8,
@@ -32,7 +31,7 @@ pub(super) const ALL: [Scenario; 8] = [
     CYCLES,
     ROLES,
     GOING_BACK,
-    COMPARISON,
+    INTERRUPTED,
     FIRST_RESTORED,
     SECOND_RESTORED,
     NO_CONSENT,
@@ -41,8 +40,7 @@ pub(super) const ALL: [Scenario; 8] = [
 
 const NOTHING: Budget = Budget {
     writes: 0,
-    deltas: 0,
-    comparisons: 0,
+    passes: 0,
     failovers: 0,
     switches: 0,
     consents: 0,
@@ -56,8 +54,7 @@ pub(super) const CYCLES: Scenario = Scenario {
     consents: true,
     budget: Budget {
         writes: 2,
-        deltas: 3,
-        comparisons: 1,
+        passes: 3,
         restores: [1, 0],
         ..NOTHING
     },
@@ -82,22 +79,20 @@ pub(super) const GOING_BACK: Scenario = Scenario {
     name: "failover and going back",
     budget: Budget {
         writes: 2,
-        deltas: 2,
+        passes: 2,
         failovers: 1,
         switches: 1,
-        consents: 1,
         ..NOTHING
     },
     goals: &[goal::OVERLAP, goal::REVERSED, goal::BACK],
     ..CYCLES
 };
 
-pub(super) const COMPARISON: Scenario = Scenario {
-    name: "failover during a comparison",
+pub(super) const INTERRUPTED: Scenario = Scenario {
+    name: "failover during a pass",
     budget: Budget {
         writes: 2,
-        deltas: 1,
-        comparisons: 1,
+        passes: 2,
         failovers: 1,
         ..NOTHING
     },
@@ -109,7 +104,7 @@ pub(super) const FIRST_RESTORED: Scenario = Scenario {
     name: "first site restored",
     budget: Budget {
         restores: [1, 0],
-        ..COMPARISON.budget
+        ..INTERRUPTED.budget
     },
     goals: &[goal::TAKEN_OVER, goal::REVERSED],
     ..CYCLES
@@ -129,7 +124,7 @@ pub(super) const NO_CONSENT: Scenario = Scenario {
     consents: false,
     budget: Budget {
         writes: 1,
-        deltas: 1,
+        passes: 1,
         failovers: 1,
         power_losses: 1,
         restores: [1, 1],

@@ -3,7 +3,7 @@
 use super::scenarios::Budget;
 
 pub(super) type SiteId = usize;
-pub(super) type PointId = u8;
+pub(super) type PassId = u8;
 
 pub(super) const SITES: [SiteId; 2] = [0, 1];
 pub(super) const BLOCKS: [usize; 2] = [0, 1];
@@ -17,10 +17,10 @@ pub(super) type Blocks = [bool; 2];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     pub(super) sites: [Site; 2],
-    /// The two latest deltas, newest first.
-    pub(super) link: [Option<Delta>; 2],
-    /// The latest point ID. It stands for random IDs, which never repeat.
-    pub(super) last_id: PointId,
+    /// The two latest blocks, newest first.
+    pub(super) link: [Option<Part>; 2],
+    /// The latest pass ID. It stands for random IDs, which never repeat.
+    pub(super) last_id: PassId,
     pub(super) budget: Budget,
     pub(super) history: History,
 }
@@ -40,8 +40,16 @@ pub(super) struct Site {
 pub(super) struct Log {
     pub(super) role: Role,
     pub(super) trackers: [Option<Tracker>; 2],
-    /// The number of points that this log has named.
-    pub(super) points: u8,
+    /// The number of passes that this log has named.
+    pub(super) passes: u8,
+    pub(super) outgoing: Option<Outgoing>,
+    pub(super) incoming: Option<Incoming>,
+    /// The pass whose tracker lists every block in which the disks may differ.
+    pub(super) base: Option<PassId>,
+    /// The last pass before this site's switch.
+    pub(super) handover: Option<PassId>,
+    /// Whether the disk may have writes that the peer lacks.
+    pub(super) must_keep: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -51,10 +59,10 @@ pub(super) struct Role {
     pub(super) consents: bool,
 }
 
-/// The blocks that have changed since a point.
+/// The blocks that have changed since a pass began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Tracker {
-    pub(super) since: PointId,
+    pub(super) since: PassId,
     pub(super) changed: Blocks,
 }
 
@@ -63,34 +71,42 @@ pub(super) struct Tracker {
 pub(super) struct Volume {
     pub(super) role: Role,
     pub(super) disk: Disk,
-    pub(super) contents: Contents,
-    /// A complete delta that is not yet fully applied.
-    pub(super) stored: Option<Delta>,
-    /// An older point: a snapshot of the disk.
+    /// The newest point: a snapshot of the disk.
+    pub(super) point: Disk,
+    /// A snapshot of a former primary's own writes.
     pub(super) kept: Option<Disk>,
-}
-
-/// The volume's description of its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Contents {
-    /// A guest has run on it.
-    Own,
-    Point(PointId),
-    /// The blocks that a comparison has copied, each at a different time.
-    Compared {
-        since: PointId,
-        blocks: usize,
-    },
+    /// Whether the disk must return to the point.
+    pub(super) reverts: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Delta {
-    pub(super) term: u8,
-    pub(super) base: PointId,
-    pub(super) point: PointId,
-    pub(super) blocks: Blocks,
-    /// The sender's disk. The receiver reads only `blocks`; the invariants read the rest.
-    pub(super) disk: Disk,
+pub(super) struct Outgoing {
+    pub(super) pass: PassId,
+    /// The disk when the pass began.
+    pub(super) instant: Disk,
+    pub(super) has_snapshot: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Incoming {
+    pub(super) pass: PassId,
+    /// Only the invariants read this.
+    pub(super) instant: Disk,
+    /// The base; `None` for a comparison.
+    pub(super) since: Option<PassId>,
+    pub(super) position: usize,
+    pub(super) is_exact: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Part {
+    pub(super) to: SiteId,
+    pub(super) pass: PassId,
+    pub(super) since: Option<PassId>,
+    pub(super) block: usize,
+    /// `None` if the block is skipped.
+    pub(super) value: Option<u8>,
+    pub(super) is_exact: bool,
 }
 
 /// Facts that no site reads.
@@ -115,22 +131,26 @@ pub(super) struct History {
 impl State {
     /// The first site runs the VM, and the second has its first point.
     pub(super) fn new(budget: Budget, consents: bool) -> State {
-        let site = |consents: bool, contents: Contents| {
+        let site = |consents: bool, is_running: bool| {
             let role = Role { term: 0, consents };
-            let is_running = contents == Contents::Own;
             Site {
                 log: Log {
                     role,
                     trackers: [is_running.then_some(Tracker::new(0)), None],
-                    points: 0,
+                    passes: 0,
+                    outgoing: None,
+                    incoming: None,
+                    base: (!is_running).then_some(0),
+                    handover: None,
+                    must_keep: false,
                 },
                 backup: None,
                 volume: Volume {
                     role,
                     disk: [0, 0],
-                    contents,
-                    stored: None,
+                    point: [0, 0],
                     kept: None,
+                    reverts: false,
                 },
                 is_running,
                 asks: false,
@@ -142,10 +162,7 @@ impl State {
         };
         history.note([0, 0]);
         State {
-            sites: [
-                site(consents, Contents::Own),
-                site(true, Contents::Point(0)),
-            ],
+            sites: [site(consents, true), site(true, false)],
             link: [None; 2],
             last_id: 0,
             budget,
@@ -165,25 +182,19 @@ pub(super) fn peer(site: SiteId) -> SiteId {
 impl Site {
     /// Whether the volume has the log's role.
     pub(super) fn is_recorded(&self) -> bool {
-        self.log.role == self.volume.role
-    }
-
-    /// Returns the blocks in which the disk may differ from a point; `None` if that is unknown.
-    pub(super) fn changed_since(&self, point: PointId) -> Option<Blocks> {
-        match self.volume.contents {
-            Contents::Own => self.log.tracker(point).map(|it| it.changed),
-            Contents::Point(id) => (id == point).then_some([false; 2]),
-            Contents::Compared { since, blocks } => {
-                (since == point && blocks == BLOCKS.len()).then_some([false; 2])
-            }
-        }
+        self.log.role == self.volume.role && !self.log.must_keep
     }
 }
 
 impl Log {
-    pub(super) fn tracker(&self, point: PointId) -> Option<Tracker> {
+    pub(super) fn forget_passes(&mut self) {
+        (self.trackers, self.outgoing) = ([None; 2], None);
+        (self.incoming, self.base, self.handover) = (None, None, None);
+    }
+
+    pub(super) fn tracker(&self, pass: PassId) -> Option<Tracker> {
         let mut trackers = self.trackers.into_iter().flatten();
-        trackers.find(|it| it.since == point)
+        trackers.find(|it| it.since == pass)
     }
 
     pub(super) fn mark(&mut self, block: usize) {
@@ -194,29 +205,9 @@ impl Log {
 }
 
 impl Tracker {
-    pub(super) fn new(since: PointId) -> Tracker {
+    pub(super) fn new(since: PassId) -> Tracker {
         let changed = [false; 2];
         Tracker { since, changed }
-    }
-}
-
-impl Volume {
-    pub(super) fn is_compared(&self) -> bool {
-        matches!(self.contents, Contents::Compared { .. })
-    }
-
-    /// Whether the disk is as it was at one instant.
-    pub(super) fn is_whole(&self) -> bool {
-        self.stored.is_none() && !self.is_compared()
-    }
-
-    /// The disk from which a failover would start.
-    pub(super) fn newest(&self) -> Option<Disk> {
-        match self.stored {
-            Some(delta) => Some(delta.disk),
-            None if self.is_compared() => self.kept,
-            None => Some(self.disk),
-        }
     }
 }
 

@@ -26,12 +26,12 @@ pub(super) enum Action {
     Restore,
     Write(usize),
     Capture,
+    Release,
+    Begin,
+    Send,
     Receive(usize),
-    Apply,
-    Keep,
+    Acknowledge,
     Revert,
-    BeginComparison,
-    Compare,
 }
 
 impl Action {
@@ -51,13 +51,13 @@ impl Action {
         Action::Write(0),
         Action::Write(1),
         Action::Capture,
+        Action::Release,
+        Action::Begin,
+        Action::Send,
         Action::Receive(0),
         Action::Receive(1),
-        Action::Apply,
-        Action::Keep,
+        Action::Acknowledge,
         Action::Revert,
-        Action::BeginComparison,
-        Action::Compare,
     ];
 }
 
@@ -78,14 +78,14 @@ impl fmt::Display for Step {
             Action::BackUp => "backs up its log",
             Action::Restore => "restores its log",
             Action::Write(block) => return write!(f, "writes block {block}"),
-            Action::Capture => "captures a delta",
-            Action::Receive(0) => "stores the latest delta",
-            Action::Receive(_) => "stores the previous delta",
-            Action::Apply => "applies the next block, or finishes the delta",
-            Action::Keep => "keeps its disk as a point",
-            Action::Revert => "reverts to the kept point",
-            Action::BeginComparison => "begins a comparison",
-            Action::Compare => "compares and sends the next block",
+            Action::Capture => "starts a tracker and takes a snapshot",
+            Action::Release => "deletes that snapshot",
+            Action::Begin => "announces its pass",
+            Action::Send => "sends the next block",
+            Action::Receive(0) => "writes the latest block",
+            Action::Receive(_) => "writes the previous block",
+            Action::Acknowledge => "learns that its pass is complete",
+            Action::Revert => "reverts to its newest point",
         })
     }
 }
