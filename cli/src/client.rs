@@ -21,6 +21,7 @@ use proto::admin::mail_client::MailClient;
 use proto::admin::operations_client::OperationsClient;
 use proto::admin::quotas_client::QuotasClient;
 use proto::admin::remotes_client::RemotesClient;
+use proto::admin::replicas_client::ReplicasClient;
 use proto::admin::sessions_client::SessionsClient;
 use proto::admin::templates_client::TemplatesClient;
 use proto::admin::{Change, VersionRequest};
@@ -104,6 +105,8 @@ pub struct Client {
     pub operations: OperationsClient<InterceptedService<QuorumChannel, Bearer>>,
     /// Pairing, and moves between clusters.
     pub remotes: RemotesClient<InterceptedService<QuorumChannel, Bearer>>,
+    /// Replicas in paired clusters.
+    pub replicas: ReplicasClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) history: HistoryClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) mail: MailClient<InterceptedService<QuorumChannel, Bearer>>,
     pub(crate) quotas: QuotasClient<InterceptedService<QuorumChannel, Bearer>>,
@@ -132,6 +135,11 @@ impl Client {
             )
             .max_decoding_message_size(MESSAGE_BYTES_MAX),
             remotes: RemotesClient::with_interceptor(
+                QuorumChannel(channel.clone()),
+                bearer.clone(),
+            )
+            .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            replicas: ReplicasClient::with_interceptor(
                 QuorumChannel(channel.clone()),
                 bearer.clone(),
             )

@@ -23,6 +23,7 @@ pub mod operation;
 pub mod plan;
 pub(crate) mod quota;
 pub mod remote;
+pub(crate) mod replica;
 pub mod rule;
 pub(crate) mod sign_in;
 pub(crate) mod team;

@@ -14,8 +14,8 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use crate::action::{Action, Handler};
 use crate::commands::{
     audit, backup, balance, capacity, cluster, context, cpu, dev, events, ha, history, image,
-    lease, login, mail, migration, network, node, operation, plan, quota, remote, rule, sign_in,
-    team, token, ui, user, vm, volume, why,
+    lease, login, mail, migration, network, node, operation, plan, quota, remote, replica, rule,
+    sign_in, team, token, ui, user, vm, volume, why,
 };
 use crate::demo;
 use crate::invocation::Context;
@@ -96,6 +96,7 @@ fn rows() -> Vec<Row> {
         group("lease", lease::run, "Show which node may write to each disk, and its fencing token"),
         group("migration", migration::run, "Monitor and control live migrations"),
         group("remote", remote::run, "Pair with other clusters and hosts, to move VMs between them"),
+        group("replica", replica::run, "Keep copies of VMs in a paired cluster, for disaster recovery"),
         group("rule", rule::run, "Manage VM placement rules"),
         command("rule update", rule::update, "Change a placement rule. Omitted options keep their values"),
         group("balance", balance::run, "Balance VMs across nodes"),

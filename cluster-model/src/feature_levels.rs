@@ -337,6 +337,9 @@ pub(crate) const START_QUEUES: u32 = 5;
 /// The log records the nodes that serve each volume, and Baton's `noout` flags in Ceph.
 pub(crate) const VOLUME_SERVERS: u32 = 5;
 
+/// A VM can have a [replica](crate::replica) in a paired cluster.
+pub const REPLICAS: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

@@ -20,6 +20,7 @@
 //! | [`migration`] | Live migration control |
 //! | [`node`] | The node agent, its flows and run permits |
 //! | [`remote`] | Pairing, and moves between clusters |
+//! | [`replica`] | Replicas of VMs in paired clusters |
 //! | [`operations`] | Control of clones, backups and other multi-step workflows |
 //! | [`cluster`] | Raft membership, cluster networks, disaster recovery and alerts |
 //! | [`access`] | Authentication and authorization |
@@ -40,6 +41,7 @@ pub mod node;
 pub mod operations;
 pub mod ownership;
 pub mod remote;
+pub mod replica;
 pub mod replicated;
 pub mod safeguards;
 pub mod scheduling;

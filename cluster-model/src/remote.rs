@@ -18,10 +18,12 @@ pub mod balance;
 mod messages;
 mod offer;
 pub mod protocol;
+mod replicas;
 #[cfg(test)]
 mod tests;
 
 pub use self::messages::{Load, Placement, Request, Response, SharedVolume, Status};
+pub use self::replicas::{PassOffer, PassPlan, ReplicaRequest, ReplicaResponse};
 pub use crate::replicated::apply::remotes::printable;
 pub use crate::replicated::command::remote::{
     Decision, Offer, OfferedVolume, Prepared, Received, RemoteCommand,

@@ -23,6 +23,7 @@ mod page;
 mod pipeline;
 mod principal;
 mod remotes;
+mod replicas;
 mod service;
 pub mod soft_state;
 mod storage;

@@ -31,6 +31,7 @@
 //! | [`agent`] | Reconciles this host with the state; only `permit` lets a guest run | Tasks |
 //! | [`controllers`] | The leader's background decisions | Tasks |
 //! | `operations` | Copies the data of clones, VM backups and restores | Tasks |
+//! | `replica` | Sends and receives the disks of replicas | Tasks |
 //! | `file_restore` | Reads files from VM backups through a disposable VM | Tasks |
 //! | `fault_monitor` | Checks the optional parts and certificates of this node | Tasks |
 //! | [`event_logger`] | Writes events and audit records to the daemon log | Tasks |
@@ -92,6 +93,7 @@ pub mod peer_service;
 pub mod recover;
 mod remote;
 mod remote_service;
+mod replica;
 mod secrets;
 pub mod service;
 mod smtp;

@@ -5,7 +5,7 @@
 mod attempt;
 mod backed_disks;
 mod backup;
-mod bandwidth;
+pub(crate) mod bandwidth;
 mod broker_copy;
 mod fault;
 mod fill;
@@ -30,7 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::member::NodeHandle;
 
-pub(crate) use self::attempt::Attempt;
+pub(crate) use self::attempt::{Attempt, uid_of};
 pub(crate) use self::fault::Fault;
 pub(crate) use self::fill::fill;
 pub(crate) use self::stream::Source;

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use cluster_model::access::{Activity, AuditContext};
 use cluster_model::remote::{self, ClusterIdentity, RemoteCommand, protocol};
+use cluster_model::replica::protocol as replicas;
 use cluster_model::{Command, DiskId, MigrationState, Name, RequestId, Sha256, worded};
 use host_util::failpoint;
 use proto::peer::remote_server::{Remote, RemoteServer};
+use proto::peer::replica_data_server::{ReplicaData, ReplicaDataServer};
 use proto::peer::{
     MoveKey, PairReply, PairRequest, PrepareIncomingReply, PrepareIncomingRequest, ReadFileReply,
-    ReadFileRequest, RemoteIncomingRequest, RemoteMessage, SourceProgressReply,
+    ReadFileRequest, RemoteIncomingRequest, RemoteMessage, SourceProgressReply, SumBlocksReply,
+    SumBlocksRequest, WritePassReply, WritePassRequest,
 };
 use proto::token::Secret;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::agent::summary;
@@ -21,18 +25,28 @@ use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential};
 use crate::remote::client::exchange;
 use crate::remote::{files, keys};
+use crate::replica;
 
 /// The largest identity that a caller without a certificate can have parsed.
 const IDENTITY_BYTES_MAX: usize = 512 << 10;
 /// The name of a pairing request in the audit log.
 const PAIR_METHOD: &str = "RemotePair";
 
-pub(crate) fn service(node: NodeHandle) -> RemoteServer<RemoteService> {
-    RemoteServer::new(RemoteService { node })
+/// A part of a replica's pass, with room for its framing.
+const PART_BYTES_MAX: usize = 9 << 20;
+
+/// Adds the services for paired clusters.
+pub(crate) fn serve(node: NodeHandle, routes: Routes) -> Routes {
+    let replicas = replica::Receiver::default();
+    let service = Arc::new(RemoteService { node, replicas });
+    routes
+        .add_service(RemoteServer::from_arc(service.clone()))
+        .add_service(ReplicaDataServer::from_arc(service).max_decoding_message_size(PART_BYTES_MAX))
 }
 
-pub(crate) struct RemoteService {
+struct RemoteService {
     node: NodeHandle,
+    replicas: replica::Receiver,
 }
 
 fn unavailable(error: impl ToString) -> Status {
@@ -84,7 +98,10 @@ async fn respond(
 ) -> Result<remote::Response, Status> {
     let is_commit = matches!(request, remote::Request::Commit { .. });
     let ticket = Sha256(certificates::random().map_err(unavailable)?).to_string();
-    let effect = || protocol::effect(&member.state(), cluster, &request, &ticket);
+    let effect = || match &request {
+        remote::Request::Replica(it) => replicas::effect(&member.state(), cluster, it),
+        other => protocol::effect(&member.state(), cluster, other, &ticket),
+    };
     // The guest is paused during a commit. Its entry makes the answer current, so the quorum read is skipped.
     let command = match is_commit.then(effect) {
         Some(Ok(Some(command))) => Ok(Some(command)),
@@ -110,7 +127,10 @@ async fn respond(
         }
         Err(refusal) => return Ok(refusal),
     }
-    Ok(protocol::answer(&member.state(), cluster, &request))
+    Ok(match &request {
+        remote::Request::Replica(it) => replicas::answer(&member.state(), cluster, it),
+        other => protocol::answer(&member.state(), cluster, other),
+    })
 }
 
 /// Pairs with a caller that has a valid token. The inner error is the refusal.
@@ -159,7 +179,33 @@ crate::grpc_methods::unary_service! {
     read_file(ReadFileRequest) -> ReadFileReply;
 }
 
+crate::grpc_methods::unary_service! {
+    impl ReplicaData for RemoteService;
+    sum(SumBlocksRequest) -> SumBlocksReply;
+    write(WritePassRequest) -> WritePassReply;
+}
+
 impl RemoteService {
+    async fn sum(
+        &self,
+        request: Request<SumBlocksRequest>,
+    ) -> Result<Response<SumBlocksReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let reply = self.replicas.sum(member, cluster, request.into_inner());
+        Ok(Response::new(reply.await?))
+    }
+
+    async fn write(
+        &self,
+        request: Request<WritePassRequest>,
+    ) -> Result<Response<WritePassReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        self.replicas
+            .write(member, cluster, request.into_inner())
+            .await?;
+        Ok(Response::new(WritePassReply {}))
+    }
+
     async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairReply>, Status> {
         let member = self.member()?;
         let mut reply = PairReply::default();

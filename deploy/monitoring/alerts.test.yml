@@ -424,6 +424,29 @@ tests:
               runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonvmbackupmissing
       - { alertname: BatonVmBackupMissing, eval_time: 30m }
 
+  - name: BatonReplicaAtRisk
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="replica-overdue"}', values: 0x2 1x3 0x10 }
+      - { series: 'clusterd_alerts{job="baton",instance="a",kind="replica-disputed"}', values: 0x7 1x3 0x5 }
+    alert_rule_test:
+      - { alertname: BatonReplicaAtRisk, eval_time: 3m }
+      - alertname: BatonReplicaAtRisk
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: baton, kind: replica-overdue }
+            exp_annotations:
+              summary: A replicated VM has the alert replica-overdue
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonreplicaatrisk
+      - alertname: BatonReplicaAtRisk
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: baton, kind: replica-disputed }
+            exp_annotations:
+              summary: A replicated VM has the alert replica-disputed
+              runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonreplicaatrisk
+      - { alertname: BatonReplicaAtRisk, eval_time: 13m }
+
   - name: BatonClusterBackupOld
     interval: 1m
     input_series:

@@ -224,6 +224,14 @@ groups:
           summary: "Backups of schedule {{ $labels.schedule }} have failed or are overdue"
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonvmbackupmissing
 
+      - alert: BatonReplicaAtRisk
+        expr: max by (job, kind) (clusterd_alerts{kind=~"replica-overdue|replica-disputed"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replicated VM has the alert {{ $labels.kind }}"
+          runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonreplicaatrisk
+
       - alert: BatonClusterBackupOld
         expr: time() - clusterd_cluster_backup_timestamp_seconds > 2 * (clusterd_cluster_backup_interval_seconds > 0)
         for: 15m

@@ -224,6 +224,7 @@ impl monitor_server::Monitor for Control {
         if let Some(timeout_s) = request.freeze_timeout_s {
             monitor.set_freeze_timeout(Duration::from_secs(timeout_s.into()));
         }
+        monitor.set_skips_freeze(request.skips_freeze);
         let sizes = request.snapshots.iter();
         let sizes = sizes.map(|it| (SnapshotId(it.id), it.disk_bytes.clone()));
         monitor.set_snapshot_sizes(sizes.collect());

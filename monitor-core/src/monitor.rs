@@ -127,6 +127,8 @@ struct State {
     shutdown: Shutdown,
     /// The time allowed for the guest to freeze its file systems. `quiesce` is the latest result.
     freeze_timeout: Duration,
+    /// Whether the snapshots that are taken next need no freeze.
+    skips_freeze: bool,
     quiesce: Option<Quiesce>,
     /// The number of guest reboots in this monitor.
     reboots: u32,
@@ -189,6 +191,7 @@ impl Monitor {
             undrained: false,
             shutdown: Shutdown::NotAsked,
             freeze_timeout: snapshots::FREEZE_TIMEOUT_UNSET,
+            skips_freeze: false,
             quiesce: None,
             reboots: 0,
             rebooted_at: VecDeque::new(),

@@ -154,6 +154,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "backup_keys.proto",
         "backup_files.proto",
         "disks.proto",
+        "replicas.proto",
+        "replica_data.proto",
+        "blocks.proto",
     ];
     let files: Vec<String> = files.iter().map(|file| format!("proto/{file}")).collect();
     for file in &files {

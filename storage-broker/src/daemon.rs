@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::broker::blocks_server::BlocksServer;
 use proto::broker::broker_server::BrokerServer;
 use storage_disk::dialer::Dialer;
 use storage_disk::store::Store;
@@ -23,6 +24,9 @@ use crate::relay::Relay;
 
 /// The grace period for running requests at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Twice the data that `clusterd` writes in one call.
+const BLOCKS_BYTES_MAX: usize = 16 << 20;
 
 /// The daemon's command-line options.
 #[derive(Clone, Debug, clap::Args)]
@@ -60,21 +64,22 @@ pub async fn serve(args: ServeArgs, stop: impl Future<Output = ()>) -> Result<()
         args.socket.with_file_name(""),
         args.source_address,
     ));
-    let service = BrokerService {
+    let service = Arc::new(BrokerService {
         relay: Relay::with_luns(dialer.clone(), luns.servers.clone()),
         luns: luns.clone(),
         store: Arc::new(Store::new(dialer.clone())),
         dialer,
         writers: Writers::default(),
         restores,
-    };
+    });
     tracing::info!(socket = %args.socket.display(), "the storage broker is ready");
     let stopping = tokio_util::sync::CancellationToken::new();
     let server = tonic::transport::Server::builder()
         .max_frame_size(proto::unix::FRAME_BYTES_MAX)
         .initial_stream_window_size(proto::unix::WINDOW_BYTES)
         .initial_connection_window_size(4 * proto::unix::WINDOW_BYTES)
-        .add_service(BrokerServer::new(service))
+        .add_service(BrokerServer::from_arc(service.clone()))
+        .add_service(BlocksServer::from_arc(service).max_decoding_message_size(BLOCKS_BYTES_MAX))
         .add_service(files)
         .add_service(copies)
         .add_service(luns::service(luns))

@@ -12,7 +12,7 @@
 //! | `offline` | Reads a volume, and checks a LUN, without a cluster |
 //! | `checksum` | The checksum and data map of an image |
 //! | `images` | Fills and checksums unused disks |
-//! | `snapshots` | Reads, reverts and merges snapshots |
+//! | `snapshots` | Reads, reverts and merges snapshots, and writes through them |
 //! | `heartbeats` | Writes and reads the heartbeats of nodes |
 //! | `files` | The `Files` gRPC service |
 //! | `backup_reader` | Reads a backup on a volume |

@@ -3,6 +3,8 @@
 //! Each call opens its files and finishes within seconds, so a disk may change owners between calls. The caller supplies the
 //! snapshot's files, and must check that they are still current when it has the reply.
 
+mod blocks;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +22,7 @@ use storage_disk::snapshot::{
 use storage_disk::store::{DataMap, Store};
 use tonic::{Code, Status};
 
+pub(crate) use self::blocks::write;
 use crate::images;
 use crate::lease::Writers;
 use crate::opener::Opener;
@@ -295,6 +298,30 @@ fn failed(error: impl std::fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
+/// Opens the snapshot files that must record the blocks that a call overwrites.
+async fn writers_of(
+    opener: &Opener<'_>,
+    files: &[wire::SnapshotFile],
+    under: Token,
+) -> Result<Vec<SnapshotWriter>, Status> {
+    let mut kept = Vec::new();
+    for file in files {
+        let keeps = if file.changes_only {
+            SnapshotKind::Changes
+        } else {
+            SnapshotKind::Contents
+        };
+        let opened = opener.open(&file.path, Some(under)).await?;
+        kept.push(SnapshotWriter::new(
+            SnapshotId(file.id),
+            keeps,
+            opened,
+            file.disk_bytes,
+        ));
+    }
+    Ok(kept)
+}
+
 /// Reverts the next part of a disk to a snapshot.
 pub(crate) async fn revert(
     store: &Store,
@@ -320,21 +347,7 @@ pub(crate) async fn revert(
     with_timeout(lease.bound(async {
         let file = (request.path.as_str(), request.backed.clone());
         let disk = open_disk((store, dialer), &opener, file, Some(under)).await?;
-        let mut kept = Vec::new();
-        for file in &request.kept {
-            let keeps = if file.changes_only {
-                SnapshotKind::Changes
-            } else {
-                SnapshotKind::Contents
-            };
-            let opened = opener.open(&file.path, Some(under)).await?;
-            kept.push(SnapshotWriter::new(
-                SnapshotId(file.id),
-                keeps,
-                opened,
-                file.disk_bytes,
-            ));
-        }
+        let kept = writers_of(&opener, &request.kept, under).await?;
         let through = self::through(&opener, &request.through).await?;
         let view = SnapshotView::new(through, disk.clone(), request.disk_bytes);
         let allocation = disk.allocation().inspect(|it| it.become_sole_writer());

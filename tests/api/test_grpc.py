@@ -32,6 +32,7 @@ PUBLIC_SERVICES = {
         "Operations",
         "Quotas",
         "Remotes",
+        "Replicas",
         "Sessions",
         "Templates",
     )

@@ -67,6 +67,10 @@ const EDGES: &[&str] = &[
     "clusterd/src/recover/quorum.rs", // asks the other survivors
     "clusterd/src/remote/",
     "clusterd/src/remote_service.rs",
+    "clusterd/src/replica/blocks.rs", // the broker's and the remote's streams of blocks
+    "clusterd/src/replica/differences.rs",
+    "clusterd/src/replica/pass.rs",
+    "clusterd/src/replica/receiver.rs",
     "clusterd/src/trust/exchange.rs",
     "clusterd/src/trust/renewal.rs", // calls the signing nodes
     "monitor-core/src/control.rs",
@@ -87,6 +91,7 @@ const EDGES: &[&str] = &[
     "storage-broker/src/sessions/volume.rs",     // answers probes and adoptions
     "storage-broker/src/parse.rs",               // validates requests
     "storage-broker/src/snapshots.rs",           // RPCs that carry snapshot contents
+    "storage-broker/src/snapshots/blocks.rs",
 ];
 
 /// Other modules that may use generated types.

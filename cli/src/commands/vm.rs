@@ -36,7 +36,7 @@ mod migrate;
 mod notes;
 mod outcome;
 pub(crate) mod power;
-mod query;
+pub(crate) mod query;
 pub(crate) mod restore;
 mod san;
 mod scheduling;

@@ -10,7 +10,7 @@ const TASKS: [(&str, &str, &str); 6] = [
     ("Get started", "demo dev login context ui", "logout completion version"),
     ("Run VMs", "vm image backup migrate operation", "migration"),
     ("Manage the cluster", "status cluster node volume network remote", "drain cordon uncordon"),
-    ("Place and protect VMs", "ha rule balance capacity", "cpu plan"),
+    ("Place and protect VMs", "ha replica rule balance capacity", "cpu plan"),
     ("Monitor and troubleshoot", "events why explain history audit mail", "lease"),
     ("Control access", "user token auth", "team quota"),
 ];

@@ -144,6 +144,13 @@ calls! {
     MigrationResolve: Admin,    Cluster, Changes;
     VmForget:         Admin,    Cluster, Changes;
     RemoteTakeOver:   Admin,    Cluster, Changes;
+    ReplicaCreate:    Admin,    Cluster, Changes;
+    ReplicaSet:       Admin,    Cluster, Changes;
+    ReplicaDelete:    Admin,    Cluster, Changes;
+    ReplicaList:      Viewer,   Look,    Reads;
+    ReplicaTest:      Operator, Cluster, Changes;
+    ReplicaSwitch:    Operator, Cluster, Changes;
+    ReplicaFailover:  Admin,    Cluster, Changes;
 
     NetworkSet:      Admin,    Cluster, Changes;
     NetworkList:     Viewer,   Look,    Reads;

@@ -21,6 +21,7 @@ use crate::access::call::Call;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, VmId};
 use crate::replicated::command::VolumeChange;
 use crate::replicated::command::remote::RemoteCommand;
+use crate::replicated::command::replicas::ReplicaCommand;
 use crate::replicated::command::{
     Command, Envelope, SchedulingCommand, SignInCommand, TrashCommand,
 };
@@ -193,8 +194,16 @@ impl ClusterState {
                     })
                 })
             }
+            Command::Replica(step) => authorise_tagged(who, call, self.tags_touched(command))
+                .and_then(|()| match &**step {
+                    ReplicaCommand::Test { target, .. } => {
+                        self.authorize_spec(who, None, &target.spec, &target.disks)
+                    }
+                    _ => Ok(()),
+                }),
             _ => authorise_tagged(who, call, self.tags_touched(command)),
         }
+        .and_then(|()| self.authorize_point_deletion(who, command))
         .map_err(ProposalDenied::Denied)?;
         if self.check_team_request(who, command).is_err() {
             let (who, needs) = (
@@ -251,6 +260,12 @@ impl ClusterState {
                 change: SnapshotChange::Merge(_),
             } => self.vms.get(vm).and_then(|vm| self.merging_node(vm)) == Some(me),
             Command::Snapshot { vm, change } => change.is_owners() && owns(vm),
+            Command::Replica(command) => match **command {
+                ReplicaCommand::Step { vm, node, .. } => {
+                    node == me && self.vms.get(&vm).and_then(|vm| self.replica_node(vm)) == Some(me)
+                }
+                _ => false,
+            },
             Command::Prepare { vm, step } => {
                 step.node() == Some(me)
                     && self.vms.get(vm).and_then(|vm| self.preparing_node(vm)) == Some(me)
@@ -462,6 +477,7 @@ impl ClusterState {
             | Command::SetRule { .. }
             | Command::SetMail { .. }
             | Command::SetQuota { .. }
+            | Command::Replica(_)
             | Command::SetTeam { .. }
             | Command::Conditional(_)
             | Command::SetNetwork { .. }
@@ -607,6 +623,7 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Conditional(command) => call_of(&command.unconditional()),
         Command::SetMail { .. } => Some(Call::MailSet),
         Command::SetQuota { .. } => Some(Call::QuotaSet),
+        Command::Replica(command) => command.call(),
         Command::SetTeam { .. } => Some(Call::TeamSet),
         Command::CreateJoinToken { .. } => Some(Call::NodeAdd),
         Command::RevokeJoinToken { .. } => Some(Call::JoinTokenRevoke),

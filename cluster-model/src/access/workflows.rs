@@ -3,10 +3,12 @@
 use crate::access::authorization::authorise_tagged;
 use crate::access::{Call, CallerIdentity, Denied};
 use crate::ids::NodeId;
+use crate::replicated::command::Command;
 use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
-use crate::replicated::state::ClusterState;
+use crate::replicated::command::replicas::ReplicaCommand;
 use crate::replicated::state::operations::{Repository, Task, TrashAction};
+use crate::replicated::state::{ClusterState, SnapshotChange};
 
 impl Task {
     fn call(&self) -> Call {
@@ -183,6 +185,53 @@ impl RemoteCommand {
             | RemoteCommand::Decide { .. }
             | RemoteCommand::Abandon { .. }
             | RemoteCommand::Stall { .. } => None,
+        }
+    }
+}
+
+impl ReplicaCommand {
+    /// The API call that proposes this command, if a user's request does.
+    pub(crate) fn call(&self) -> Option<Call> {
+        match self {
+            ReplicaCommand::Create { .. } => Some(Call::ReplicaCreate),
+            ReplicaCommand::Set { .. } => Some(Call::ReplicaSet),
+            ReplicaCommand::Delete { .. } => Some(Call::ReplicaDelete),
+            ReplicaCommand::Test { .. } => Some(Call::ReplicaTest),
+            ReplicaCommand::Switch { .. } | ReplicaCommand::CancelSwitch { .. } => {
+                Some(Call::ReplicaSwitch)
+            }
+            ReplicaCommand::FailOver { .. } => Some(Call::ReplicaFailover),
+            ReplicaCommand::AdvanceSwitch { .. }
+            | ReplicaCommand::Heard { .. }
+            | ReplicaCommand::Accept { .. }
+            | ReplicaCommand::Define { .. }
+            | ReplicaCommand::Begin { .. }
+            | ReplicaCommand::Step { .. } => None,
+        }
+    }
+}
+
+impl ClusterState {
+    /// Checks that a caller who deletes a replica's point may also change its retention.
+    ///
+    /// # Errors
+    /// If the command deletes such a point, and the caller may not.
+    pub fn authorize_point_deletion(
+        &self,
+        who: &CallerIdentity,
+        command: &Command,
+    ) -> Result<(), Denied> {
+        match command {
+            Command::Conditional(command) => {
+                self.authorize_point_deletion(who, &command.unconditional())
+            }
+            Command::Snapshot {
+                vm,
+                change: SnapshotChange::Delete { .. },
+            } if self.vms.get(vm).is_some_and(|it| it.is_replica()) => {
+                super::authorise(who, Call::ReplicaSet, None)
+            }
+            _ => Ok(()),
         }
     }
 }

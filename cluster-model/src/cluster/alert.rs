@@ -146,6 +146,7 @@ impl AlertEvaluator<'_> {
         if state.level >= FAULT_ALERTS {
             kinds.extend(self.new_faults());
         }
+        kinds.extend(state.replicated().next().map(|_| AlertKind::ReplicaOverdue));
         for name in state.operations.schedules.keys() {
             kinds.insert(AlertKind::VmBackupFailed(name.clone()));
             kinds.insert(AlertKind::VmBackupOverdue(name.clone()));
@@ -300,6 +301,9 @@ impl AlertEvaluator<'_> {
             // The scheduler raises and clears these.
             AlertKind::FailoverCapacity | AlertKind::RuleViolated(_) => None,
             AlertKind::BackupsFail => state.settings.backup_volume.is_empty().then_some(false),
+            AlertKind::ReplicaOverdue => {
+                Some(crate::replica::overdue(state, self.now_ms).next().is_some())
+            }
             AlertKind::VmBackupFailed(name) => {
                 let schedule = state.operations.schedules.get(name);
                 Some(schedule.is_some_and(|it| it.failed(state).next().is_some()))
@@ -413,6 +417,9 @@ impl AlertEvaluator<'_> {
                 "cluster backups to volume {} have failed for an hour; to see the error: clusterctl cluster backup create",
                 state.settings.backup_volume
             ),
+            AlertKind::ReplicaOverdue => {
+                "a replica has no recent recovery point; see the VMs and reasons: clusterctl replica list".into()
+            }
             AlertKind::VmBackupFailed(name) => format!(
                 "a backup of schedule {name} failed; see the VMs and errors: clusterctl backup schedule list"
             ),

@@ -138,6 +138,9 @@ fn judge(fleet: &Fleet<'_>, migration: &Migration, vm: &Vm) -> Verdict {
         return Verdict::Wait;
     }
     let storage = migration.options.storage.as_ref();
+    if storage.is_some() && vm.snapshots.iter().any(crate::Snapshot::is_passing) {
+        return Verdict::Wait;
+    }
     let along = state.along(vm, destination, storage, migration.id);
     if source.id == destination.id && along.disks_made() {
         return Verdict::Never("its disks are already on that volume".into());

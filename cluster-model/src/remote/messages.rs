@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::{ReplicaRequest, ReplicaResponse};
 use crate::ids::{Name, Token};
 use crate::replicated::command::remote::{Decision, Offer, Prepared, Received};
 use crate::replicated::state::migration_summary::MigrationSummary;
@@ -42,6 +43,8 @@ pub enum Request {
         key: MoveKey,
         summary: Box<MigrationSummary>,
     },
+    /// See [`crate::replica::protocol`], which handles these.
+    Replica(ReplicaRequest),
 }
 
 /// The answer to a [`Request`].
@@ -58,6 +61,8 @@ pub enum Response {
     Decision(Decision),
     /// Answers [`Request::Recovered`].
     Received(Received),
+    /// Answers [`Request::Replica`].
+    Replica(ReplicaResponse),
     /// The request is recorded.
     Acknowledged,
     /// The destination had discarded a committed move's VM, and never ran it.

@@ -22,6 +22,18 @@ impl ClusterState {
     ) -> Result<Offer, Rejection> {
         let vm = self.vm(vm)?;
         let node = self.node(self.may_export(vm, target)?)?;
+        Ok(self.offer_from(vm, node, key, target, options))
+    }
+
+    /// Describes a VM that `node` would send, without checking that it can.
+    pub(crate) fn offer_from(
+        &self,
+        vm: &Vm,
+        node: &Node,
+        key: MoveKey,
+        target: &Target,
+        options: &MigrationOptions,
+    ) -> Offer {
         let with_uuid = |spec: &VmSpec| VmSpec {
             uuid: Some(vm.uuid()),
             // A destination at an older level could not read it.
@@ -52,7 +64,7 @@ impl ClusterState {
             // A destination at an older level could not read them.
             facts.hardware.huge_pages = Default::default();
         }
-        Ok(Offer {
+        Offer {
             key,
             level: self.level,
             last_token: self.token_last,
@@ -83,7 +95,7 @@ impl ClusterState {
             paused: vm.wishes.paused,
             balloon_mib: vm.wishes.balloon_mib,
             added: vm.hotplug.added.clone(),
-        })
+        }
     }
 
     /// Lists what a VM loses when it leaves this cluster.

@@ -276,6 +276,7 @@ pub fn effect(
             migration: key.migration,
             reason: format!("{}: {}", remotes.label(&cluster), printable(reason)),
         }),
+        Request::Replica(_) => None,
         Request::Copied { key, bytes } => open(key).map(|_| {
             let (migration, bytes) = (key.migration, *bytes);
             RemoteCommand::Copied { migration, bytes }.into()
@@ -360,6 +361,7 @@ pub fn answer(state: &ClusterState, cluster: &str, request: &Request) -> Respons
             }
         }
         Request::Copied { .. } | Request::Report { .. } => Response::Acknowledged,
+        Request::Replica(_) => Response::Refused("this request concerns no move".into()),
     }
 }
 

@@ -46,6 +46,7 @@ mod quotas;
 mod recover;
 pub(crate) mod remotes;
 mod replacement;
+mod replicas;
 mod scheduling;
 mod settings;
 mod sign_in;

@@ -10,6 +10,7 @@ mod object;
 pub(crate) mod operations;
 mod preparation;
 pub(crate) mod remote;
+pub(crate) mod replicas;
 mod scheduling;
 mod sign_in;
 mod trash;
@@ -495,6 +496,8 @@ pub enum Command {
     Scheduling(SchedulingCommand),
     /// Pairs clusters, or moves a VM between them.
     Remote(Box<RemoteCommand>),
+    /// Changes a replica, or records its progress.
+    Replica(Box<replicas::ReplicaCommand>),
     /// Queues a live migration, which the leader starts when a slot is free.
     QueueMigration {
         vm: VmId,

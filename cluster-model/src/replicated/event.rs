@@ -116,6 +116,8 @@ pub enum AlertKind {
     VmBackupFailed(Name),
     /// Some VM of this schedule has lacked a backup for too long.
     VmBackupOverdue(Name),
+    /// The newest point of some replica is too old.
+    ReplicaOverdue,
     /// The cluster lacks the capacity to survive the failures that its admission settings name.
     FailoverCapacity,
     /// Running VMs violate this hard rule.
@@ -145,6 +147,7 @@ impl AlertKind {
             AlertKind::BackupsFail => "backups-fail",
             AlertKind::VmBackupFailed(_) => "vm-backup-failed",
             AlertKind::VmBackupOverdue(_) => "vm-backup-overdue",
+            AlertKind::ReplicaOverdue => "replica-overdue",
             AlertKind::FailoverCapacity => "failover-capacity",
             AlertKind::RuleViolated(_) => "rule-violated",
             AlertKind::LinksDown => "links-down",
@@ -185,6 +188,7 @@ impl AlertKind {
             | AlertKind::LinksDown
             | AlertKind::FailoverCapacity
             | AlertKind::RuleViolated(_)
+            | AlertKind::ReplicaOverdue
             | AlertKind::VmBackupFailed(_)
             | AlertKind::VmBackupOverdue(_) => {
                 vec![Object::Cluster]

@@ -18,6 +18,7 @@ pub(crate) mod placement;
 pub(crate) mod preparation;
 pub mod qemu;
 pub mod quorum;
+pub(crate) mod replicas;
 pub mod requirements;
 mod san;
 pub mod snapshots;

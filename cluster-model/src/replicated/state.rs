@@ -34,6 +34,7 @@ mod quotas;
 pub(crate) mod recovery;
 mod rejection_text;
 pub(crate) mod remotes;
+pub(crate) mod replicas;
 mod rules;
 mod san;
 mod scheduling;
@@ -117,8 +118,8 @@ pub use self::vm_spec::{
     Boot, Definition, Desired, Lease, NicSpec, OnEnd, OnIsolation, Ownership, OwnershipCause,
     PostCopySource, Vm, VmChange, VmSpec,
 };
-pub(crate) use self::vms::Key;
 pub use self::vms::Vms;
+pub(crate) use self::vms::{Key, digest};
 pub use self::volume_kinds::{Capabilities, VolumeKind};
 pub use self::volume_servers::{HostDaemons, HostedOsd, NooutFlag, VolumeServers};
 pub use crate::ids::NodeRole;

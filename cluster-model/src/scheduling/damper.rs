@@ -77,6 +77,7 @@ impl Timing {
             | AlertKind::RootEnds
             | AlertKind::TokenEnds(_)
             | AlertKind::BackupsFail
+            | AlertKind::ReplicaOverdue
             | AlertKind::VmBackupFailed(_)
             | AlertKind::VmBackupOverdue(_) => (0, false, 0),
         };

@@ -91,6 +91,18 @@ pub(crate) fn next(
         if let Some(reason) = state.comparison_wait(vm) {
             let why = Why::rule("a VM starts after its record has been compared with its files");
             notes.add(vm, DEFERRED_KIND, &reason, why);
+        } else if state.replica_wait(vm).is_some() {
+            // Recording a role takes milliseconds, and needs no note.
+        } else if observed.awaiting_peers.contains(&vm.id) {
+            let why = Why::rule(
+                "a new leader waits up to 30 s to learn whether a replica has taken over",
+            );
+            notes.add(
+                vm,
+                DEFERRED_KIND,
+                "the cluster of its replica has not answered yet",
+                why,
+            );
         } else if let Some(runner) = state.preparation_runner(vm) {
             let reason = format!("{} is preparing its disks", state.node_label(runner));
             let why = Why::rule("a VM starts after its disks have been created");

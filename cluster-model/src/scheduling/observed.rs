@@ -56,6 +56,9 @@ pub struct Observed {
     /// The storage of an offline plan, which has no reports from Ceph.
     #[serde(skip)]
     pub described_storage: Vec<Redundancy>,
+    /// The replicated VMs that wait for the other cluster's answer before they start.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaiting_peers: BTreeSet<VmId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -26,10 +26,15 @@ impl SnapshotHistory {
             .filter(|it| it.keeps == SnapshotKind::Contents);
         all.clone().find(|it| !it.temporary && !it.deleted)?;
         let count = all.clone().filter(|it| !it.deleted).count();
-        let settled = all.rev().take_while(|it| it.taken && !it.deleted);
+        // A replica deletes a point in every cycle, and the older ones are read through it until it is merged.
+        let is_settled = |(age, it): &(usize, &Snapshot)| {
+            it.taken && (!it.deleted || (*age > 0 && it.point().is_some()))
+        };
+        let settled = all.rev().enumerate().take_while(is_settled);
         let mut snapshots: Vec<Snapshot> = settled
-            .map(|it| Snapshot {
+            .map(|(_, it)| Snapshot {
                 claimed_under: None,
+                merge: None,
                 ..it.clone()
             })
             .collect();
@@ -155,23 +160,44 @@ impl SnapshotHistory {
                 return None;
             }
         }
-        let found = |file: &Disk| {
+        let found = |file: &Disk, is_point: bool| {
             let volume = *volumes.get(&file.volume)?;
-            let is_as_recorded = !is_checked(volume)
-                || match files.get(&volume)?.get(&file.path) {
-                    Some((size_bytes, _)) => file.made && *size_bytes >= file.size_bytes,
-                    None => !file.made,
-                };
-            (is_as_recorded && state.is_adoptable(volume, &file.path)).then(|| Disk {
+            let made = match files.get(&volume).map(|it| it.get(&file.path)) {
+                _ if !is_checked(volume) => file.made,
+                // The next pass creates a point's files, and the definition records that a moment later.
+                Some(Some((size_bytes, _)))
+                    if *size_bytes >= file.size_bytes && (file.made || is_point) =>
+                {
+                    true
+                }
+                Some(None) if !file.made => false,
+                _ => return None,
+            };
+            state.is_adoptable(volume, &file.path).then(|| Disk {
                 volume,
+                made,
                 ..file.clone()
             })
         };
+        // The files of a deleted point are removed only after the merge.
+        let is_removed = |file: &Disk| {
+            let listed = volumes.get(&file.volume).filter(|it| is_checked(**it));
+            let listed = listed.and_then(|it| files.get(it));
+            file.made && listed.is_some_and(|it| !it.contains_key(&file.path))
+        };
+        let needed = self
+            .snapshots
+            .iter()
+            .filter(|it| !it.deleted || !it.files.iter().any(is_removed));
         // A snapshot is read through all newer ones.
-        let newest = self.snapshots.iter().rev().map_while(|it| {
-            let files = it.files.iter().map(found).collect::<Option<_>>()?;
+        let newest = needed.rev().map_while(|it| {
+            let files = it
+                .files
+                .iter()
+                .map(|file| found(file, it.point().is_some()));
             Some(Snapshot {
-                files,
+                files: files.collect::<Option<_>>()?,
+                deleted: false,
                 ..it.clone()
             })
         });

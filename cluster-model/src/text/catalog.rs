@@ -28,6 +28,7 @@ mod operations;
 mod placement;
 mod rejections;
 mod remotes;
+mod replicas;
 mod storage;
 mod vms;
 
@@ -37,6 +38,7 @@ pub(crate) use self::operations::*;
 pub(crate) use self::placement::*;
 pub(crate) use self::rejections::*;
 pub(crate) use self::remotes::*;
+pub(crate) use self::replicas::*;
 pub(crate) use self::storage::*;
 pub(crate) use self::vms::*;
 
@@ -48,6 +50,7 @@ pub(crate) fn all() -> Vec<Message> {
         placement::MESSAGES,
         rejections::MESSAGES,
         remotes::MESSAGES,
+        replicas::MESSAGES,
         storage::MESSAGES,
         vms::MESSAGES,
     ]

@@ -15,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 45] = [
+pub const KINDS: [&str; 47] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
@@ -46,6 +46,8 @@ pub const KINDS: [&str; 45] = [
     "operation-failing",
     "part-failing",
     "path-lost",
+    "replica-disputed",
+    "replica-overdue",
     "reports-unknown",
     "root-ends",
     "rule-violated",

@@ -18,7 +18,8 @@ use super::{Backend, BackendError, NodeBackend};
 use crate::member::NodeHandle;
 
 /// The services for clients. The others are for nodes.
-const SERVICES: [&str; 16] = [
+const SERVICES: [&str; 17] = [
+    proto::admin::replicas_server::SERVICE_NAME,
     proto::admin::backup_files_server::SERVICE_NAME,
     admin_server::SERVICE_NAME,
     operations_server::SERVICE_NAME,

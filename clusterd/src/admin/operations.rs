@@ -40,6 +40,7 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     node.spawn(crate::operations::run(node.clone(), describe));
     node.spawn(crate::operations::inspection::run(node.clone()));
     node.spawn(crate::operations::upkeep::run(node.clone()));
+    node.spawn(crate::replica::run(node.clone()));
     node.spawn(super::access::directory::recheck::run(node.clone()));
     let operations = OperationsService {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
@@ -50,6 +51,7 @@ pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     super::remotes::serve(node, routes)
         .add_service(AdminService::of(node.clone()))
         .add_service(disks::service(&operations))
+        .add_service(super::replicas::service(node))
         .add_service(backup_files::service(&operations))
         .add_service(backup_keys::service(&operations))
         .add_service(unlink::service(operations.clone()))

@@ -231,12 +231,15 @@ impl Principal {
         Err(refuse(self, &denied))
     }
 
-    /// Refuses a command that uses a network, VLAN or volume outside the lists of the caller's team.
+    /// Refuses a command that uses a network, VLAN or volume outside the lists of the caller's team, or that deletes
+    /// a recovery point without the role for it.
     pub(super) fn may_use(
         &self,
         state: &ClusterState,
         command: &cluster_model::Command,
     ) -> Result<(), Status> {
+        let deletion = state.authorize_point_deletion(&self.who, command);
+        deletion.map_err(|denied| refuse(self, &denied))?;
         let verdict = state.check_team_request(&self.who, command);
         verdict.map_err(|why| refuse_team(&self.who, &why))
     }

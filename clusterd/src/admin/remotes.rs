@@ -14,6 +14,7 @@ use proto::admin::*;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
+pub(super) use self::moves::{optional_name, target};
 use super::error::{not_found, status};
 use super::pipeline::grpc_service;
 use super::{AdminService, NodeBackend};
@@ -28,9 +29,7 @@ pub(super) fn serve(node: &NodeHandle, routes: Routes) -> Routes {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
         node: node.clone(),
     };
-    routes
-        .add_service(RemotesServer::new(remotes))
-        .add_service(remote_service::service(node.clone()))
+    remote_service::serve(node.clone(), routes).add_service(RemotesServer::new(remotes))
 }
 
 struct RemotesService {
@@ -38,7 +37,7 @@ struct RemotesService {
     node: NodeHandle,
 }
 
-fn refused(message: impl ToString) -> Status {
+pub(super) fn refused(message: impl ToString) -> Status {
     status(Code::FailedPrecondition, "E-REMOTE", message.to_string())
 }
 

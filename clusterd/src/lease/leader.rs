@@ -49,6 +49,7 @@ pub struct Leader {
     reports: Arc<ReportStore>,
     pub(crate) loads: LoadStore,
     pub(crate) ceph: CephStore,
+    pub(crate) replicas: Arc<Mutex<cluster_model::replica::Contacts>>,
     pub(super) watches: Watches,
 }
 
@@ -103,6 +104,8 @@ impl Leader {
         self.loads.complete(&mut observed, clock.monotonic_ns());
         observed.isolated = self.watches.faults(state);
         observed.ceph = self.ceph.observations(state, clock.boottime_ns());
+        observed.awaiting_peers =
+            (self.replicas.locked()).awaited(state, clock.boottime_ns() / 1_000_000);
         observed
     }
 

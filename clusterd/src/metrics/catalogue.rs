@@ -135,6 +135,8 @@ computed! {
     CEPH_HEALTH = "clusterd_ceph_health" [volume] Gauge, "Ceph's health: 0 OK, 1 warning, 2 error";
     CEPH_GROUPS = "clusterd_ceph_placement_groups" [volume, state] Gauge, "All, clean, degraded and inactive placement groups";
     CEPH_RECOVERY = "clusterd_ceph_recovery_bytes_per_second" [volume] Gauge, "Ceph's recovery rate";
+    REPLICA_POINT_AGE = "clusterd_replica_point_age_seconds" [vm, role, remote] Gauge, "Age of the newest recovery point that the receiving cluster has; absent until the first";
+    REPLICA_STALLED = "clusterd_replica_stalled" [vm, role, remote] Gauge, "1 if a replicated VM delivers no data";
     SCHEDULE_VMS = "clusterd_backup_schedule_vms" [schedule] Gauge, "VMs that a backup schedule covers";
     SCHEDULE_FAILED = "clusterd_backup_schedule_failed_vms" [schedule] Gauge, "VMs whose last scheduled backup failed";
     SCHEDULE_OVERDUE = "clusterd_backup_schedule_overdue_vms" [schedule] Gauge, "VMs whose scheduled backup is overdue";

@@ -3,6 +3,7 @@
 //! A node without a quorum omits them. Its state may be outdated, and would show failed nodes as up.
 
 use cluster_model::ceph::CephObservation;
+use cluster_model::replica::ReplicaState;
 use cluster_model::scheduling::{admission, health};
 use cluster_model::{
     ClusterState, Desired, Liveness, MaintenanceState, MigrationState, Node, Observed, Vm,
@@ -46,6 +47,7 @@ pub fn confirmed(
     nodes(page, state, soft);
     vms(page, state);
     schedules(page, state, now_ms);
+    replicas(page, state, now_ms);
 }
 
 /// Adds all that a member without a quorum knows about the cluster.
@@ -158,6 +160,30 @@ fn vms(page: &mut Page, state: &ClusterState) {
     page.set(MIGRATIONS, &["queued"], queued.count() as f64);
     let active = migrations().filter(|it| it.is_active());
     page.set(MIGRATIONS, &["active"], active.count() as f64);
+}
+
+fn replicas(page: &mut Page, state: &ClusterState, now_ms: u64) {
+    for (vm, replica) in state.replicated() {
+        let remote = state.remotes.label(&replica.target.cluster);
+        let role = if replica.is_primary() {
+            "primary"
+        } else {
+            "replica"
+        };
+        let labels = &[vm.name.as_str(), role, &remote];
+        if let Some(at_ms) = vm.newest_point_at_ms() {
+            page.set(
+                REPLICA_POINT_AGE,
+                labels,
+                now_ms.saturating_sub(at_ms) as f64 / 1e3,
+            );
+        }
+        let is_stalled = matches!(
+            ReplicaState::of(state, vm, replica, now_ms),
+            ReplicaState::Stalled(_)
+        );
+        page.flag(REPLICA_STALLED, labels, is_stalled);
+    }
 }
 
 /// These are per schedule and not per VM, because every node reports them.

@@ -155,7 +155,12 @@ async fn copy(
         let mut source = source::open(attempt, number, since, 0);
         let mut pacer = Pacer::new();
         while let Some(extent) = source.next().await? {
-            pacer.admit(attempt, extent.data.len()).await;
+            pacer
+                .admit(
+                    attempt.operation.copy.bandwidth_max_bytes_s,
+                    extent.data.len(),
+                )
+                .await;
             attempt.set_progress(before_bytes + extent.offset + extent.length);
             stream::send(&send, extent).await?;
         }

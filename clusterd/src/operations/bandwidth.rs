@@ -1,29 +1,26 @@
-//! Holds a backup to its schedule's bandwidth limit. Such a schedule runs one backup at a time.
+//! Holds a backup or a replica to its bandwidth limit.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Attempt;
-
 /// A copy may make up for this much lost time. Timers are coarse, and the source reads in bursts.
 const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     /// The time at which the data so far is within the limit.
     due_at: Instant,
 }
 
 impl Pacer {
-    pub(super) fn new() -> Pacer {
+    pub(crate) fn new() -> Pacer {
         Pacer {
             due_at: Instant::now(),
         }
     }
 
-    /// Waits until the attempt may copy that many further bytes.
-    pub(super) async fn admit(&mut self, attempt: &Attempt, bytes: usize) {
-        let limit_bytes_s = attempt.operation.copy.bandwidth_max_bytes_s;
+    /// Waits until that many further bytes are within the limit; 0 is none.
+    pub(crate) async fn admit(&mut self, limit_bytes_s: u64, bytes: usize) {
         if limit_bytes_s == 0 {
             return;
         }

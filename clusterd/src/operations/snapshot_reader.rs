@@ -1,7 +1,9 @@
 //! Reads a disk as it was at a snapshot, while its VM runs, migrates or fails over.
 
 use bytes::Bytes;
-use cluster_model::{ClusterState, Liveness, Node, NodeId, NodeRole, SnapshotId, Vm, VmId};
+use cluster_model::{
+    ClusterState, Liveness, Node, NodeId, NodeRole, SnapshotId, SnapshotKind, Vm, VmId,
+};
 use host_util::failpoint;
 use proto::broker::{DiskPiece, ReadDiskReply};
 use vm_backup::Extent;
@@ -41,7 +43,9 @@ fn files_read(
         let vm = state.vms.get(&vm)?;
         let snapshot = vm.snapshot(part.snapshot).filter(|it| !it.deleted)?;
         let disk = vm.disks.get(snapshot.disk_number(part.disk)?)?;
-        let through = vm.read_through(part.snapshot)?;
+        // A read "at" a change tracker returns the live disk.
+        let is_live = snapshot.keeps == SnapshotKind::Changes && snapshot.taken;
+        let through = vm.read_through(part.snapshot).or(is_live.then(Vec::new))?;
         if let Some(since) = part.since {
             vm.snapshot(since)?;
         }

@@ -11,6 +11,7 @@ const RAFT: &str = "/baton.peer.v1.Raft/";
 const PEER: &str = "/baton.peer.v1.Peer/";
 const HISTORY: &str = "/baton.peer.v1.HistoryCopies/";
 const REMOTE: &str = "/baton.peer.v1.Remote/";
+const REPLICA_DATA: &str = "/baton.peer.v1.ReplicaData/";
 /// Calls that need no valid certificate, because they carry their own proof.
 const OPEN: [&str; 4] = [
     "/baton.peer.v1.Remote/Pair",
@@ -22,7 +23,7 @@ const RENEW: &str = "/baton.peer.v1.Peer/Renew";
 
 /// Checks that `caller` may make the call `path`. The admin API performs its own, finer checks.
 pub fn authorize_peer(state: &ClusterState, caller: &Caller, path: &str) -> Result<(), Status> {
-    if path.starts_with(REMOTE) && !OPEN.contains(&path) {
+    if (path.starts_with(REMOTE) || path.starts_with(REPLICA_DATA)) && !OPEN.contains(&path) {
         return authorize_remote(state, caller);
     }
     let raft = path.starts_with(RAFT);

@@ -79,6 +79,10 @@ impl Monitor {
         self.lock().freeze_timeout = timeout;
     }
 
+    pub(crate) fn set_skips_freeze(&self, skips_freeze: bool) {
+        self.lock().skips_freeze = skips_freeze;
+    }
+
     /// Sets the disk sizes for the snapshots that are opened next. Wrong ones fail the check of the file's size.
     pub(crate) fn set_snapshot_sizes(&self, sizes: SnapshotSizes) {
         self.lock().snapshot_sizes = sizes;
@@ -111,7 +115,7 @@ impl Monitor {
         self.check_call(call.0, Some(call.1), true)?;
         let known = self.snapshots();
         let mut new = wanted.iter().filter(|wanted| !known.contains(&wanted.id.0));
-        let runs = {
+        let may_freeze = {
             let mut state = self.lock();
             let with_memory = new
                 .clone()
@@ -133,11 +137,12 @@ impl Monitor {
                     ));
                     return Ok(());
                 }
-                (None, None) => state.phase == Phase::Running,
+                (None, None) => state.phase == Phase::Running && !state.skips_freeze,
             }
         };
-        let freezes =
-            runs && self.disks_are_ready() && new.any(|new| new.keeps == SnapshotKind::Contents);
+        let freezes = may_freeze
+            && self.disks_are_ready()
+            && new.any(|new| new.keeps == SnapshotKind::Contents);
         let kept = self.keep(call, entry, (wanted, freezes), grown).await;
         if freezes {
             self.machine.thaw_file_systems();

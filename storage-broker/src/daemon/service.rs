@@ -33,6 +33,22 @@ pub(super) struct BrokerService {
 }
 
 #[tonic::async_trait]
+impl wire::blocks_server::Blocks for BrokerService {
+    async fn write_blocks(
+        &self,
+        request: Request<wire::WriteBlocksRequest>,
+    ) -> Result<Response<wire::WriteBlocksReply>, Status> {
+        let written = snapshots::write(
+            &self.store,
+            &self.dialer,
+            &self.writers,
+            request.into_inner(),
+        );
+        written.await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
 impl Broker for BrokerService {
     async fn describe(
         &self,

@@ -141,6 +141,14 @@ fn rule(command: &Command) -> Rule {
             | RemoteCommand::AcquireVm { .. } => Rule::Cluster(Role::Admin),
             _ => Rule::Never,
         },
+        Command::Replica(command) => match **command {
+            ReplicaCommand::Switch { .. } => Rule::Cluster(Role::Operator),
+            ReplicaCommand::Delete { .. } | ReplicaCommand::FailOver { .. } => {
+                Rule::Cluster(Role::Admin)
+            }
+            // The scene's VMs have no replica, so no node reports on one.
+            _ => Rule::Never,
+        },
         Command::Trash(command) => match command {
             TrashCommand::PurgeVm { .. } => Rule::Machine(Role::Operator),
             TrashCommand::RestoreVm { .. }

@@ -21,6 +21,7 @@ pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec
     alerts.extend(of_hardware(state));
     alerts.extend(of_schedules(state, reader));
     alerts.extend(of_cluster(state, reader));
+    alerts.extend(of_replicas(state));
     // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
     let stored = state.alerts.iter();
     alerts.extend(stored.filter_map(|it| recorded::describe(state, it, reader, now_ms)));
@@ -29,6 +30,19 @@ pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec
     alerts.extend(vms.values().filter_map(|vm| of_vm(state, vm, reader)));
     alerts.retain(|alert| alert.is_for(state, reader));
     alerts
+}
+
+/// The alerts for VMs that two clusters may run.
+fn of_replicas(state: &ClusterState) -> impl Iterator<Item = ActiveAlert> {
+    let disputed = state.replicated().filter(|(_, it)| it.is_disputed());
+    disputed.filter_map(|(vm, _)| {
+        let says = worded(&state.sending_wait(vm)?);
+        Some(ActiveAlert::new(
+            "replica-disputed",
+            &[Object::Vm(vm.id)],
+            says,
+        ))
+    })
 }
 
 /// The alerts for nodes that are out of service.

@@ -47,6 +47,11 @@ fn affected_vms(state: &ClusterState, kind: &AlertKind, now_ms: u64) -> Vec<VmId
         AlertKind::VmBackupOverdue(name) => schedules
             .get(name)
             .map(|it| it.overdue(state, now_ms).map(|vm| vm.id).collect()),
+        AlertKind::ReplicaOverdue => Some(
+            crate::replica::overdue(state, now_ms)
+                .map(|vm| vm.id)
+                .collect(),
+        ),
         AlertKind::RuleViolated(name) => state
             .rules
             .get(name)

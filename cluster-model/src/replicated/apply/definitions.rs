@@ -75,7 +75,7 @@ impl ClusterState {
             && let Some(doubt) = self.disk_doubt(vm)
         {
             Some(doubt)
-        } else if vm.has_contents_kept() && is_deleting && self.level >= SNAPSHOT_MERGES {
+        } else if vm.has_lasting_contents() && is_deleting && self.level >= SNAPSHOT_MERGES {
             Some(text!(SnapshotsBeingRemoved).into())
         } else if !self.snapshots_allow(vm, others) {
             Some(match self.level >= SNAPSHOT_LAYOUTS {
@@ -328,8 +328,17 @@ impl ClusterState {
             known.review_staleness();
             self.keep_disks(entry, &before, &gone);
             self.take_snapshots_at_rest(entry.at_ms, vm);
+        } else if !replica_keys(&known.disks).eq(replica_keys(&former_disks)) {
+            // Each disk now has another counterpart in the replica.
+            self.drop_snapshots(entry.at_ms, vm, |it| {
+                it.replica.is_some() && it.point().is_none()
+            });
         }
     }
+}
+
+fn replica_keys(disks: &[Disk]) -> impl Iterator<Item = Option<usize>> {
+    (disks.iter().enumerate()).map(|(number, it)| it.replica_key(number))
 }
 
 impl Vm {

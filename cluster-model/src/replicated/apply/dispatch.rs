@@ -17,6 +17,7 @@ impl ClusterState {
         if self.level >= crate::feature_levels::LOSSLESS_RECOVERY {
             self.check_sizes_for(command)?;
         }
+        self.check_replica_lock(command)?;
         self.check_not_locked(command)?;
         self.check_record_for(command)?;
         self.within_quotas(command, |state| state.apply_command(entry, command))
@@ -356,6 +357,7 @@ impl ClusterState {
             Command::Operation(command) => self.apply_operation(entry, command),
             Command::Scheduling(command) => self.apply_scheduling(entry, command),
             Command::Remote(command) => self.apply_remote(entry, command),
+            Command::Replica(command) => self.apply_replica(entry, command),
             Command::GiveUp { vm, expects, why } => self.give_up(entry, *vm, *expects, why),
             Command::Redirect {
                 volume,

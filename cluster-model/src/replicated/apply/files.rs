@@ -10,6 +10,7 @@
 
 use super::snapshots::left_files;
 use super::{Applied, Entry};
+use crate::feature_levels::REPLICAS;
 use crate::ids::{DiskId, NodeId, Token, VolumeId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
@@ -232,6 +233,9 @@ impl ClusterState {
         if let Some(gone) = self.leftovers.remove(&key) {
             self.leave_map_of(&gone, entry.at_ms);
             self.release_retired_images(entry);
+            if self.level >= REPLICAS && gone.of.starts_with(super::snapshots::OF_REPLICA) {
+                return Ok(Outcome::Nothing);
+            }
             self.note(
                 entry,
                 Severity::Info,

@@ -16,6 +16,7 @@ mod verification;
 use std::sync::Arc;
 
 use super::{Applied, DETAIL_BYTES_MAX, Entry, clip};
+use crate::feature_levels::REPLICAS;
 use crate::feature_levels::{BACKUP_HEALTH, DISCARDED_SECRETS};
 use crate::ids::{MigrationId, Name, NodeId, OperationId, SnapshotId, VolumeId};
 use crate::replicated::command::operations::{OperationCommand, Report};
@@ -471,7 +472,11 @@ impl ClusterState {
         };
         let succeeded = matches!(ending, Ending::Succeeded(_));
         let tracker = operation.tracker.filter(|_| !succeeded);
-        for snapshot in operation.snapshot.into_iter().chain(tracker) {
+        // The test of a replica reads a snapshot that is not its own.
+        let read = self.snapshot_of_operation(&operation);
+        let is_borrowed = self.level >= REPLICAS && read.is_some_and(|it| !it.temporary);
+        let own = operation.snapshot.filter(|_| !is_borrowed);
+        for snapshot in own.into_iter().chain(tracker) {
             self.delete_operation_snapshot(entry, &operation, snapshot);
         }
         self.leave_targets(entry, &operation, &operation.files, false);

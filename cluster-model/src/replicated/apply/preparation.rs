@@ -50,11 +50,12 @@ impl Vm {
         };
     }
 
-    /// Voids the attempt in progress. Returns whether one of its resize calls or copies may still be in flight.
+    /// Voids the attempt in progress, or a replica's writer. Returns whether a resize call or a copy may still be in flight.
     pub(super) fn interrupt_preparation(&mut self) -> bool {
         let grows = self.disks_made() && self.disks.iter().any(|disk| disk.grows_to.is_some());
         let fills = self.unfilled_disks().next().is_some();
-        self.preparation.runner.take().is_some() && (grows || fills)
+        let receives = self.interrupt_receiving();
+        (self.preparation.runner.take().is_some() && (grows || fills)) || receives
     }
 }
 

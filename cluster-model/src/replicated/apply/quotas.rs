@@ -11,6 +11,7 @@ use super::{Applied, Entry};
 use crate::ids::Name;
 use crate::replicated::command::VolumeChange;
 use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::replicas::ReplicaCommand;
 use crate::replicated::command::{Command, TrashCommand};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
@@ -141,6 +142,10 @@ impl ClusterState {
             } => has_quota(&vm.spec),
             Command::DefineVm { vm, spec, .. } => has_quota(spec) || of_vm(vm),
             Command::ChangeVm { .. } | Command::Trash(TrashCommand::RestoreVm { .. }) => true,
+            Command::Replica(command) => match &**command {
+                ReplicaCommand::Define { vm, offer } => has_quota(&offer.spec) || of_vm(vm),
+                _ => false,
+            },
             Command::GrowDisk { vm, .. } => of_vm(vm),
             Command::Snapshot { vm, change } => !change.is_owners() && of_vm(vm),
             Command::Operation(command) => match &**command {

@@ -9,7 +9,7 @@ use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::file_names::has_generated_name;
 use crate::replicated::state::recovery::{RecoveryNode, TOKENS_LEFT_OUT, UnknownTokens};
-use crate::replicated::state::{ClusterState, NodeRole, OwnershipCause, split_map_path};
+use crate::replicated::state::{ClusterState, Key, NodeRole, OwnershipCause, Vm, split_map_path};
 use crate::safeguards::Safeguard;
 use crate::text::text;
 
@@ -110,6 +110,7 @@ impl ClusterState {
             self.distrust_disk_sizes();
         }
         self.hold_unconfirmed();
+        self.vms.update(Key::Replicated, Vm::distrust_replica);
         self.alerts.clear();
         let id = NodeId(entry.index.0);
         let outcome = match heir {

@@ -175,6 +175,12 @@ impl ClusterState {
             {
                 return Ok(());
             }
+            // A failover needs no answer from the other cluster, but may need this.
+            Command::ChangeVm { vm, change }
+                if change.accept_disks && self.vm(*vm).is_ok_and(|it| it.is_replica()) =>
+            {
+                return Ok(());
+            }
             Command::ChangeVm { vm, .. }
             | Command::DefineVm { vm, .. }
             | Command::DeleteVm { vm, .. }

@@ -14,10 +14,14 @@ use crate::replicated::rules::snapshots::{
     SNAPSHOTS_MAX, TEMPORARY_SNAPSHOTS_MAX, TRACKERS_MAX, USER_SNAPSHOTS_MAX, check_description,
     snapshot_file,
 };
+use crate::replicated::state::replicas::ReplicaSnapshot;
 use crate::replicated::state::{
     ClusterState, Disk, LEFTOVERS_MAX, Leftover, Snapshot, SnapshotChange, SnapshotKind, Vm, Volume,
 };
 use crate::text::text;
+
+/// Precedes the VM's name in the record of a replica's deleted file, whose removal needs no event.
+pub(super) const OF_REPLICA: &str = "replica/";
 
 fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
     Err(Rejection::BadSpec {
@@ -45,10 +49,10 @@ impl ClusterState {
     ) -> Applied {
         match change {
             SnapshotChange::Take { name, keeps } => {
-                self.take_snapshot(entry, vm, name, *keeps, false)
+                self.take_snapshot(entry, vm, name, (*keeps, false), None)
             }
             SnapshotChange::TakeTemporary { name } => {
-                self.take_snapshot(entry, vm, name, SnapshotKind::Contents, true)
+                self.take_snapshot(entry, vm, name, (SnapshotKind::Contents, true), None)
             }
             SnapshotChange::Merge(change) => self.change_merge(entry, vm, change),
             SnapshotChange::Delete { snapshot } => self.delete_snapshot(entry, vm, *snapshot),
@@ -83,7 +87,12 @@ impl ClusterState {
     }
 
     /// Refuses another snapshot of this kind if the VM has too many.
-    fn check_limits(&self, vm: &Vm, keeps: SnapshotKind, temporary: bool) -> Result<(), Rejection> {
+    fn check_limits(
+        &self,
+        vm: &Vm,
+        (keeps, temporary): (SnapshotKind, bool),
+        is_replicas: bool,
+    ) -> Result<(), Rejection> {
         let too_many = |what: &str, max: usize| {
             Err(Rejection::TooLarge {
                 what: what.into(),
@@ -106,10 +115,13 @@ impl ClusterState {
             }
             (SnapshotKind::Contents, false) => (text!(LimitSnapshots), USER_SNAPSHOTS_MAX),
         };
+        // The retention limits recovery points.
+        let is_point = is_replicas && keeps == SnapshotKind::Contents && !temporary;
         let same_kind = |known: &&Snapshot| {
-            !known.deleted && known.keeps == keeps && known.temporary == temporary
+            let is_counted = !known.deleted && known.point().is_none();
+            is_counted && known.keeps == keeps && known.temporary == temporary
         };
-        if vm.snapshots.iter().filter(same_kind).count() >= max {
+        if !is_point && vm.snapshots.iter().filter(same_kind).count() >= max {
             too_many(what, max)
         } else if vm.snapshots.len() >= SNAPSHOTS_MAX {
             let what = text!(LimitUnmergedSnapshots);
@@ -121,13 +133,30 @@ impl ClusterState {
         }
     }
 
+    /// Requests a snapshot for a replica. It gets no events.
+    pub(super) fn take_replica_snapshot(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        name: &Name,
+        purpose: ReplicaSnapshot,
+    ) -> Result<(), Rejection> {
+        let kind = match purpose {
+            ReplicaSnapshot::Tracker(_) => (SnapshotKind::Changes, false),
+            ReplicaSnapshot::Capture(_) => (SnapshotKind::Contents, true),
+            ReplicaSnapshot::Point { .. } => (SnapshotKind::Contents, false),
+        };
+        self.take_snapshot(entry, vm, name, kind, Some(purpose))
+            .map(drop)
+    }
+
     fn take_snapshot(
         &mut self,
         entry: &mut Entry<'_>,
         vm: VmId,
         name: &Name,
-        keeps: SnapshotKind,
-        temporary: bool,
+        (keeps, temporary): (SnapshotKind, bool),
+        replica: Option<ReplicaSnapshot>,
     ) -> Applied {
         let known = self.vm(vm)?;
         let mut named = known.snapshots.iter().filter(|known| !known.deleted);
@@ -138,7 +167,7 @@ impl ClusterState {
             return Err(Rejection::Saving { vm });
         }
         known.check_not_attaching()?;
-        self.check_limits(known, keeps, temporary)?;
+        self.check_limits(known, (keeps, temporary), replica.is_some())?;
         self.check_disks_prepared(known)?;
         if known.disks.is_empty() || !known.disks_made() {
             return bad(text!(SnapshotWithoutDisks, vm = known.name));
@@ -200,10 +229,11 @@ impl ClusterState {
             disk_numbers: Vec::new(),
             description: String::new(),
             schedule: None,
+            replica,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);
-        if taken {
+        if taken && replica.is_none() {
             self.note_taken(entry, vm, name);
         }
         Ok(Outcome::Nothing)
@@ -241,15 +271,7 @@ impl ClusterState {
             return bad(text!(SnapshotNeededByRevert, vm = known.name, name));
         }
         let vm_name = known.name.clone();
-        let is_off = known.ownership.owner.is_none();
-        for known in known.snapshots.iter_mut().filter(|known| known.id == id) {
-            known.deleted = true;
-            known.memory = None;
-        }
-        if is_off {
-            self.forget_snapshots(entry.at_ms, vm, &[]);
-            self.advance_merges(entry.at_ms, vm);
-        }
+        self.drop_snapshots(entry.at_ms, vm, |it| it.id == id);
         self.note(
             entry,
             Severity::Info,
@@ -259,6 +281,28 @@ impl ClusterState {
             None,
         );
         Ok(Outcome::Nothing)
+    }
+
+    /// Deletes the matching snapshots without an event.
+    pub(super) fn drop_snapshots(
+        &mut self,
+        at_ms: u64,
+        vm: VmId,
+        matches: impl Fn(&Snapshot) -> bool,
+    ) {
+        let is_due = |it: &Snapshot| !it.deleted && matches(it);
+        let has_any = (self.vms.get(&vm)).is_some_and(|it| it.snapshots.iter().any(is_due));
+        let Some(known) = self.vms.get_mut(&vm).filter(|_| has_any) else {
+            return;
+        };
+        for snapshot in known.snapshots.iter_mut().filter(|it| is_due(it)) {
+            snapshot.deleted = true;
+            snapshot.memory = None;
+        }
+        if known.ownership.owner.is_none() {
+            self.forget_snapshots(at_ms, vm, &[]);
+            self.advance_merges(at_ms, vm);
+        }
     }
 
     fn revert(&mut self, entry: &mut Entry<'_>, vm: VmId, id: SnapshotId) -> Applied {
@@ -360,7 +404,7 @@ impl ClusterState {
             if (along || kept.contains(&snapshot.id)) && !snapshot.taken {
                 snapshot.taken = true;
                 snapshot.at_ms = at_ms;
-                taken.push(snapshot.name.clone());
+                taken.extend(snapshot.replica.is_none().then(|| snapshot.name.clone()));
             }
         }
         // A migration's destination has the existing snapshots open. With merges the monitor also reads files that
@@ -466,7 +510,10 @@ pub(super) fn left_files(
         volume: file.volume,
         path: file.path.clone(),
         size_bytes: file.size_bytes,
-        of: of.to_owned(),
+        of: match snapshot.replica {
+            Some(_) => format!("{OF_REPLICA}{of}"),
+            None => of.to_owned(),
+        },
         since: file.since,
         token,
         at_ms,

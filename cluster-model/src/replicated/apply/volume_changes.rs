@@ -233,6 +233,7 @@ impl Vm {
         self.snapshots.push(Snapshot {
             id,
             deleted: snapshot.temporary,
+            replica: snapshot.replica.filter(|_| self.replica.is_some()),
             ..snapshot
         });
         id

@@ -131,6 +131,7 @@ impl Command {
                 RemoteCommand::Resolve { migration, .. } => named_migration(*migration),
                 _ => String::new(),
             },
+            Command::Replica(command) => named(state, command.only_vm().map(Object::Vm).as_ref()),
             Command::Note { objects, .. } => named(state, objects.first()),
         }
     }

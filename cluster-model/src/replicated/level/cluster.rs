@@ -85,6 +85,7 @@ levels! {
         BackupsFail = FIRST,
         VmBackupFailed(name) = OPERATIONS,
         VmBackupOverdue(name) = OPERATIONS,
+        ReplicaOverdue = REPLICAS,
         FailoverCapacity = SCHEDULER,
         RuleViolated(name) = SCHEDULER,
         LinksDown = CLUSTER_NETWORKS,

@@ -74,6 +74,7 @@ levels! {
         Operation(command) = OPERATIONS,
         Scheduling(command) = SCHEDULER,
         Remote(command) = REMOTES,
+        Replica(command) = REPLICAS,
         QueueMigration { vm, to, options, cause, why } = FIRST,
         StartMigration { migration, expects, ticket } = FIRST,
         RenewMigrationToken { migration, burnt } = FIRST,

@@ -8,6 +8,7 @@ use crate::ids::{
     Token, VmId, VolumeId,
 };
 use crate::replicated::cpu::CpuFeatures;
+use crate::replicated::state::replicas::{PassId, ReplicaId};
 use crate::replicated::state::{
     CpuBaseline, CpuFlags, FeatureMask, HostKey, QemuVersion, SegmentSet, VmUuid, Wwid, Wwn,
 };
@@ -116,7 +117,7 @@ macro_rules! scalars {
 scalars! {
     bool, u8, u16, u32, u64, i64, String, Name, Sha256, VmUuid, Token, Incarnation, LogIndex,
     DiskId, MigrationId, NodeId, OperationId, RequestId, SnapshotId, VmId, VolumeId,
-    CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet, Wwid, Wwn,
+    CpuBaseline, CpuFlags, FeatureMask, HostKey, SegmentSet, Wwid, Wwn, PassId, ReplicaId,
 }
 
 impl Leveled for QemuVersion {

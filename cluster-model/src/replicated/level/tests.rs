@@ -152,6 +152,7 @@ fn frozen_levels_gain_no_field_or_variant() {
     let listed = [
         cluster::listed(),
         commands::listed(),
+        replicas::listed(),
         sign_in::listed(),
         vms::listed(),
         workflows::listed(),

@@ -229,6 +229,11 @@ pub(crate) fn requirements(
 pub(crate) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(), Rejection> {
     if along.disks_made() {
         Ok(())
+    } else if along.snapshots.iter().any(crate::Snapshot::is_passing) {
+        // The migration waits in the queue until a replica has removed these.
+        let mut later = along.clone();
+        later.snapshots.retain(|it| !it.is_passing());
+        state.check_snapshots_can_move(&later)
     } else {
         state.check_snapshots_can_move(along)
     }

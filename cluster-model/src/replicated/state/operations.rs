@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::image_source::ImageSource;
 pub use self::keys::StoredKey;
+pub(crate) use self::record::stamp;
 pub use self::record::{
     BackedUpDisk, ENDED_MAX, Ending, Failure, OPEN_MAX, Operation, SourceFiles, TRACKERS_MAX,
     TargetFile,
@@ -128,7 +129,7 @@ impl ClusterState {
         let snapshots = self.vm_of_operation(operation).into_iter();
         let snapshots = snapshots.flat_map(|vm| &vm.snapshots);
         let usable = |it: &&Snapshot| it.keeps == SnapshotKind::Changes && it.taken && !it.deleted;
-        let earlier = |it: &&Snapshot| Some(it.id) < operation.tracker;
+        let earlier = |it: &&Snapshot| Some(it.id) < operation.tracker && it.replica.is_none();
         snapshots.filter(usable).filter(earlier).collect()
     }
 

@@ -79,7 +79,7 @@ impl QuotaUsage {
     }
 }
 
-/// Change trackers and the snapshots that operations read do not count, so that a full quota never stops a backup.
+/// Change trackers and the snapshots of operations and replicas do not count, so that a full quota never stops a backup.
 fn is_counted(state: &ClusterState, snapshot: &Snapshot) -> bool {
     let is_read = || {
         let mut operations = state.open_operations();
@@ -87,6 +87,7 @@ fn is_counted(state: &ClusterState, snapshot: &Snapshot) -> bool {
     };
     snapshot.keeps == SnapshotKind::Contents
         && !snapshot.deleted
+        && snapshot.replica.is_none()
         && !(snapshot.temporary && is_read())
 }
 

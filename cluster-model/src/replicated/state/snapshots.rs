@@ -62,6 +62,9 @@ pub struct Snapshot {
     /// The schedule that took it, and that deletes it when it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Name>,
+    /// Set if it belongs to the VM's replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<super::replicas::ReplicaSnapshot>,
 }
 
 /// The stages of a merge, in order; see [`crate::storage::snapshots::merge`].

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::indexing::keys_of;
-pub(crate) use self::keys::Key;
+pub(crate) use self::keys::{Key, digest};
 use super::{Ownership, Vm};
 use crate::ids::{Name, NodeId, VmId};
 

@@ -27,9 +27,9 @@ pub(super) fn desired(start: bool) -> Desired {
     }
 }
 
-impl OperationsService {
+impl crate::admin::AdminService {
     /// Turns the specification of an existing or saved VM into that of a new one whose disks the operation fills.
-    pub(super) fn copy_of(
+    pub(in crate::admin) fn copy_of(
         &self,
         principal: &Principal,
         (name, mut spec): (Name, VmSpec),
@@ -48,7 +48,7 @@ impl OperationsService {
         if let Some(Boot::Disk(boot)) = &mut spec.boot {
             boot.hardware_revision.get_or_insert(1);
         }
-        let (spec, disks) = self.admin.accepted_vm(principal, spec, start)?;
+        let (spec, disks) = self.accepted_vm(principal, spec, start)?;
         Ok(NewVm {
             name,
             spec,
@@ -56,7 +56,9 @@ impl OperationsService {
             desired: desired(start),
         })
     }
+}
 
+impl OperationsService {
     /// Checks the space for data from a client or a backup, unless the request continues or replaces an upload.
     pub(super) async fn check_incoming(
         &self,
@@ -121,7 +123,9 @@ impl OperationsService {
         let copy = (name(&request.name)?, spec);
         let task = Task::Clone {
             source: source.id,
-            target: self.copy_of(principal, copy, &request.volume, request.start)?,
+            target: self
+                .admin
+                .copy_of(principal, copy, &request.volume, request.start)?,
         };
         let mut operation = self.start(&change, task).await?;
         operation.warnings.extend(warnings);

@@ -59,7 +59,9 @@ impl OperationsService {
         } else {
             self.new_spec(principal, &state, &manifest, &name).await?
         };
-        let target = self.copy_of(principal, (name, spec), &request.volume, request.start)?;
+        let target = self
+            .admin
+            .copy_of(principal, (name, spec), &request.volume, request.start)?;
         if from.is_none() {
             crate::admin::vm::printable::check(&target.spec, &target.disks, None)?;
         }
@@ -167,7 +169,10 @@ fn replacing_spec(
     }
     let snapshots = vm.snapshots.iter();
     let snapshots = snapshots.filter(|it| it.keeps == SnapshotKind::Contents && !it.deleted);
-    if let count @ 1.. = snapshots.filter(|it| !it.temporary).count() {
+    if let count @ 1.. = snapshots
+        .filter(|it| !it.temporary && (it.replica.is_none() || it.point().is_some()))
+        .count()
+    {
         let snapshots = counted(count, "snapshot");
         warnings.push(format!(
             "the restore deletes {snapshots} of {name} when it succeeds"

@@ -126,6 +126,12 @@ targets! {
     VmMigrateRemoteRequest
         => |it| it.migration.as_ref().map_or(Target::None, |migration| migration.target());
     VmDiskListRequest, VmDiskSetRequest => |it| Target::Vm(&it.vm);
+    ReplicaListRequest => |it| Target::VmFilter(&it.vm);
+    ReplicaCreateRequest, ReplicaSetRequest, ReplicaDeleteRequest, ReplicaTestRequest, ReplicaSwitchRequest,
+    ReplicaFailoverRequest => |it| match it.selection.as_ref().map(|it| &it.vms[..]) {
+        Some([vm]) => Target::Shared("vm", vm),
+        _ => Target::None,
+    };
     VmListRequest => |it| Target::VmFilter(&it.name);
     LeaseListRequest, MigrationListRequest => |it| Target::VmFilter(&it.vm);
 

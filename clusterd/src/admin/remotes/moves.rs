@@ -56,11 +56,11 @@ enum MoveError {
     Unexpected { remote: String },
 }
 
-fn optional_name(text: &str) -> Result<Option<Name>, Status> {
+pub(in crate::admin) fn optional_name(text: &str) -> Result<Option<Name>, Status> {
     (!text.is_empty()).then(|| name(text)).transpose()
 }
 
-fn target(
+pub(in crate::admin) fn target(
     state: &ClusterState,
     remote: &str,
     mapping: Option<RemoteMapping>,

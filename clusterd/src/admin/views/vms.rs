@@ -218,7 +218,13 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
 
 /// Lists a VM's snapshots, except deleted ones.
 pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
-    let wanted = vm.snapshots.iter().filter(|known| !known.deleted);
+    // A replica replaces the snapshots of its passes all the time.
+    let is_listed = |it: &&cluster_model::Snapshot| it.replica.is_none() || it.point().is_some();
+    let wanted = vm
+        .snapshots
+        .iter()
+        .filter(|known| !known.deleted)
+        .filter(is_listed);
     let views = wanted.map(|known| SnapshotView {
         id: known.id.0,
         name: known.name.to_string(),

@@ -47,7 +47,7 @@ impl Broker {
         from: DiskPosition,
     ) -> Result<Option<DiskPosition>, BrokerError> {
         let snapshot = vm.reverts_to.and_then(|id| vm.snapshot(id));
-        let (Some(snapshot), Some(disk)) = (snapshot, vm.disks.get(from.disk)) else {
+        let Some(snapshot) = snapshot.filter(|_| from.disk < vm.disks.len()) else {
             return Ok(None);
         };
         let next_disk = DiskPosition {
@@ -59,24 +59,11 @@ impl Broker {
         let Some((_, disk_bytes)) = snapshot.file_of(from.disk) else {
             return Ok(next_disk);
         };
-        let file = file(state, vm.id, disk, &self.relays)?;
-        let kept = vm
-            .written_snapshots_of(from.disk)
-            .into_iter()
-            .map(|it| it.0);
-        let (path, backed) = self.disk_files(state, disk, writer.uid)?;
         let request = wire::RevertDiskRequest {
-            volume: file.volume,
-            path,
-            backed,
-            uid: writer.uid,
-            token: token.0,
             disk_bytes,
             through: read_through(vm, snapshot.id, from.disk),
-            kept: kept.filter_map(|it| snapshot_file(it, from.disk)).collect(),
             offset: from.offset,
-            deadline_ns: Some(writer.deadline_ns),
-            lease_id: writer.lease_id,
+            ..self.write_target(state, vm, (writer, token), from.disk)?
         };
         let volume = request.volume.clone();
         let reverted = self.long_call("revert a disk", volume, |mut client| async move {
@@ -86,6 +73,76 @@ impl Broker {
         Ok(next
             .map(|offset| DiskPosition { offset, ..from })
             .or(next_disk))
+    }
+
+    /// Describes a disk, and the snapshots that must record the blocks that a call overwrites.
+    fn write_target(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        (writer, token): (Writer, Token),
+        number: usize,
+    ) -> Result<wire::RevertDiskRequest, BrokerError> {
+        let disk = vm.disks.get(number).ok_or_else(|| no_disk(vm, number))?;
+        let kept = vm.written_snapshots_of(number).into_iter().map(|it| it.0);
+        let (path, backed) = self.disk_files(state, disk, writer.uid)?;
+        Ok(wire::RevertDiskRequest {
+            volume: file(state, vm.id, disk, &self.relays)?.volume,
+            path,
+            backed,
+            uid: writer.uid,
+            token: token.0,
+            kept: kept.filter_map(|it| snapshot_file(it, number)).collect(),
+            deadline_ns: Some(writer.deadline_ns),
+            lease_id: writer.lease_id,
+            ..Default::default()
+        })
+    }
+
+    /// Writes to a stopped VM's disk through its snapshots, and flushes it.
+    pub(crate) async fn write_blocks(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        writer: (Writer, Token),
+        number: usize,
+        pieces: Vec<wire::DiskPiece>,
+    ) -> Result<(), BrokerError> {
+        let disk = self.write_target(state, vm, writer, number)?;
+        let (volume, disk) = (disk.volume.clone(), Some(disk));
+        let mut client = wire::blocks_client::BlocksClient::new(proto::unix::channel(&self.socket));
+        let request = wire::WriteBlocksRequest { disk, pieces };
+        let write = |_| async move { client.write_blocks(request).await };
+        self.long_call("write a replica", volume, write)
+            .await
+            .map(drop)
+    }
+
+    /// Reads the next part of a stopped VM's disk as it is now.
+    pub(crate) async fn read_present(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        uid: u32,
+        (number, offset): (usize, u64),
+    ) -> Result<wire::ReadDiskReply, BrokerError> {
+        let disk = vm.disks.get(number).ok_or_else(|| no_disk(vm, number))?;
+        let volume = file(state, vm.id, disk, &self.relays)?.volume;
+        let (path, backed) = self.disk_files(state, disk, uid)?;
+        let request = wire::ReadDiskRequest {
+            volume: volume.clone(),
+            path,
+            backed,
+            uid,
+            disk_bytes: disk.size_bytes,
+            offset,
+            bytes_max: READ_BYTES,
+            ..Default::default()
+        };
+        self.long_call("read a disk", volume, |mut client| async move {
+            client.read_disk(request).await
+        })
+        .await
     }
 
     /// Reverts all disks without a deadline, while `stands` holds. A node must use [`Broker::revert_part`] instead.
@@ -242,10 +299,7 @@ impl Broker {
         uid: u32,
         part: &DiskPart,
     ) -> Result<wire::ReadDiskReply, BrokerError> {
-        let unknown = || BrokerError::NoVolume {
-            vm: vm.id,
-            volume: format!("disk {}", part.disk),
-        };
+        let unknown = || no_disk(vm, part.disk);
         // Nothing keeps a deleted snapshot's files up to date, so reading them would give wrong data.
         let readable = |id| {
             let found = vm.snapshot(id).filter(|it| it.taken && !it.deleted);
@@ -280,6 +334,13 @@ impl Broker {
             client.read_disk(request).await
         })
         .await
+    }
+}
+
+fn no_disk(vm: &Vm, number: usize) -> BrokerError {
+    BrokerError::NoVolume {
+        vm: vm.id,
+        volume: format!("disk {number}"),
     }
 }
 

@@ -99,6 +99,7 @@ impl Monitor {
             grown: grown.collect(),
             entry: state.applied.0,
             freeze_timeout_s,
+            skips_freeze: vm.skips_freeze(),
         };
         let what = "update its snapshots";
         let kept = self.call(what, timeout, |mut client| async move {

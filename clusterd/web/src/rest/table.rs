@@ -169,6 +169,14 @@ pub fn routes() -> Vec<Route> {
         post("/v1/migrations/{migration}/limit", "MigrationLimit"),
         post("/v1/migrations/{migration}/resolve", "MigrationResolve"),
 
+        get("/v1/replicas", "ReplicaList"),
+        post("/v1/replicas", "ReplicaCreate"),
+        post("/v1/replicas/set", "ReplicaSet"),
+        post("/v1/replicas/delete", "ReplicaDelete"),
+        post("/v1/replicas/test", "ReplicaTest"),
+        post("/v1/replicas/switch", "ReplicaSwitch"),
+        post("/v1/replicas/failover", "ReplicaFailover"),
+
         get("/v1/operations", "OperationList"),
         get("/v1/operations/{id}", "OperationWatch").named("OperationGet", "Returns an operation."),
         get("/v1/operations/{id}/wait", "OperationWatch").replies(Waited)

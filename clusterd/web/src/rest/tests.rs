@@ -103,7 +103,7 @@ fn every_number_in_a_request_declares_its_unit() {
     /// Counts, identifiers and positions, which take only plain numbers.
     const PLAIN: &str = "admission_nodes after_index after_sequence backups_kept channels cores cpu_overcommit \
         cpu_weight crashes_max daily defined deletion disk drain_tries_max export generation hardware_revision id \
-        if_defined iops last length limit losses_max max_vcpus migration_channels migrations_in_max \
+        if_defined iops keep last length limit losses_max max_vcpus migration_channels migrations_in_max \
         migrations_out_max monthly mtu nic_slots numa_nodes offset port priority priority_max read_iops since \
         since_ms size slot sockets start_order starts_max threads through vcpus vlan vms weekly write_iops";
     fn collect(message: &MessageDescriptor, names: &mut BTreeSet<String>) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::{Incarnation, MigrationId, Name, NodeId, SnapshotId, Token, VmId, VolumeId};
 use crate::remote::RemoteCommand;
+use crate::replicated::command::replicas::{ReplicaCommand, ReplicaStep};
 use crate::replicated::command::{
     Command, ReleaseReason, SchedulingCommand, SignInCommand, TrashCommand,
 };
@@ -624,6 +625,22 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             migration,
             keep: true,
             force: false,
+        }
+        .into(),
+        ReplicaCommand::Switch { vms: vec![vm] }.into(),
+        ReplicaCommand::Delete { vms: vec![vm] }.into(),
+        ReplicaCommand::FailOver {
+            vms: vec![(vm, None)],
+        }
+        .into(),
+        ReplicaCommand::AdvanceSwitch {
+            group: Default::default(),
+        }
+        .into(),
+        ReplicaCommand::Step {
+            vm,
+            node,
+            step: ReplicaStep::Restored { role: None },
         }
         .into(),
         Command::RaiseLevel { to: 2 },

@@ -4,6 +4,7 @@ use super::description::Description;
 use crate::feature_levels::AUDIT_TARGETS;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::command::remote::RemoteCommand;
+use crate::replicated::command::replicas::ReplicaCommand;
 use crate::replicated::command::{Command, SchedulingCommand, TrashCommand};
 use crate::replicated::state::operations::{Task, TrashAction};
 use crate::replicated::state::{ClusterState, PowerAction};
@@ -27,6 +28,7 @@ impl ClusterState {
             {
                 it.show("nodes", self.names_of_nodes(nodes));
             }
+            Command::Replica(command) => self.describe_replica(command, it),
             Command::Remote(command) => match &**command {
                 RemoteCommand::Export { target, .. } | RemoteCommand::Drain { target, .. } => {
                     it.show("destination", self.remotes.label(&target.cluster));
@@ -124,6 +126,43 @@ impl ClusterState {
             | Command::RaiseLevel { .. }
             | Command::ReportActivity { .. }
             | Command::Note { .. } => {}
+        }
+    }
+
+    fn describe_replica(&self, command: &ReplicaCommand, it: &mut Description) {
+        if command.only_vm().is_none() {
+            let names = command.vms().into_iter().map(|vm| self.vm_label(vm));
+            it.show("vms", Vec::from_iter(names));
+        }
+        let point = |vm, id| Some(&self.chosen_point(vm, id).ok()?.name);
+        match command {
+            ReplicaCommand::Create {
+                target,
+                options,
+                allows_stop,
+                ..
+            } => {
+                it.show("destination", self.remotes.label(&target.cluster));
+                it.show("options", options);
+                it.show("allows_stop", allows_stop);
+            }
+            ReplicaCommand::Set { change, .. } => it.show("change", change),
+            ReplicaCommand::Test {
+                vm,
+                point: id,
+                target,
+            } => {
+                it.show("clone", &target.name);
+                it.show("point", point(*vm, Some(*id)));
+            }
+            ReplicaCommand::FailOver { vms } => {
+                it.show(
+                    "points",
+                    Vec::from_iter(vms.iter().map(|(vm, id)| point(*vm, *id))),
+                );
+            }
+            ReplicaCommand::CancelSwitch { .. } => it.show("cancel", true),
+            _ => {}
         }
     }
 

@@ -222,6 +222,7 @@ impl ClusterState {
                 OperationCommand::Cancel { id } => self.operations.records.get(id)?.task.vm()?,
                 _ => return None,
             },
+            (_, Command::Replica(command)) => command.only_vm()?,
             (_, Command::Remote(command)) => match &**command {
                 RemoteCommand::Export { vm, .. } | RemoteCommand::AcquireVm { vm, .. } => *vm,
                 _ => return None,

@@ -35,6 +35,8 @@ impl ClusterState {
                     },
                 ..
             } => {
+                // A failover may have made the VM a replica meanwhile.
+                self.check_not_replica(*vm)?;
                 if !self.can_replace_disks(self.vm(*vm)?, Some(operation.id)) {
                     return Ok(false);
                 }

@@ -56,7 +56,7 @@ impl ClusterState {
     }
 
     /// Makes several changes, or none if one is rejected.
-    fn atomically<T>(
+    pub(in crate::replicated::apply) fn atomically<T>(
         &mut self,
         change: impl FnOnce(&mut ClusterState) -> Result<T, Rejection>,
     ) -> Result<T, Rejection> {
@@ -66,12 +66,32 @@ impl ClusterState {
         Ok(result)
     }
 
-    pub(super) fn start_operation(
+    /// Starts a clone of an existing snapshot, which outlasts the operation.
+    pub(in crate::replicated::apply) fn start_point_clone(
         &mut self,
         entry: &mut Entry<'_>,
-        task: &Task,
-        client_key: Option<&str>,
+        (source, point): (VmId, SnapshotId),
+        target: &NewVm,
     ) -> Result<OperationId, Rejection> {
+        let sizes = target.disks.iter().map(|disk| &disk.size_bytes);
+        if !sizes.eq(&self.chosen_point(source, Some(point))?.disk_bytes) {
+            return refuse(text!(DisksJustChanged));
+        }
+        self.check_record(self.vm(source)?)?;
+        self.check_target(entry.index, target)?;
+        let target = target.clone();
+        let task = Task::Clone { source, target };
+        self.check_room_for(entry, &task)?;
+        let operation = Operation {
+            snapshot: Some(point),
+            ..self.new_operation(entry, &task, None)?
+        };
+        let id = operation.id;
+        self.operations.records.insert(id, Arc::new(operation));
+        Ok(id)
+    }
+
+    fn check_room_for(&self, entry: &Entry<'_>, task: &Task) -> Result<(), Rejection> {
         if self.open_operations().count() >= OPEN_MAX {
             return Err(Rejection::TooLarge {
                 what: text!(LimitOperations).into(),
@@ -92,11 +112,22 @@ impl ClusterState {
             _ if task.target().is_some() => self.check_team_share(entry, Table::Vms)?,
             _ => {}
         }
+        Ok(())
+    }
+
+    pub(super) fn start_operation(
+        &mut self,
+        entry: &mut Entry<'_>,
+        task: &Task,
+        client_key: Option<&str>,
+    ) -> Result<OperationId, Rejection> {
+        self.check_room_for(entry, task)?;
         let existing = match task {
             Task::Apply { existing, .. } => existing.map(|(vm, _)| vm),
             task => task.vm(),
         };
         existing.map_or(Ok(()), |vm| self.check_unlocked(vm))?;
+        existing.map_or(Ok(()), |vm| self.check_not_replica(vm))?;
         let mut operation = self.new_operation(entry, task, client_key)?;
         let (id, mut is_done) = (operation.id, false);
         match task {
@@ -433,7 +464,7 @@ impl ClusterState {
         }
     }
 
-    fn update_vm(
+    pub(in crate::replicated::apply) fn update_vm(
         &mut self,
         entry: &mut Entry<'_>,
         (vm, revision): (VmId, LogIndex),

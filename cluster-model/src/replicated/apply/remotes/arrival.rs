@@ -6,6 +6,7 @@
 //! Planning changes no state. The protocol uses it to answer a peer, and `apply` repeats it to prepare the import.
 
 mod files;
+mod replica;
 mod spec;
 
 use std::cmp::Reverse;
@@ -84,7 +85,7 @@ impl ClusterState {
             allowance: &peer.allowance,
         };
         let (vm, mappings, warnings) = importer.record()?;
-        importer.check_quotas(cluster)?;
+        importer.check_quotas(cluster, None)?;
         let mut nodes: Vec<&Node> = match (node, &offer.target.node) {
             (Some(node), _) => vec![self.node(node)?],
             (None, Some(name)) => match self.node_named(name) {
@@ -260,7 +261,8 @@ impl Importer<'_> {
         }
     }
 
-    fn check_quotas(&self, cluster: &str) -> Result<(), Rejection> {
+    /// `replaced` is the replica that takes the offered definition. Only its growth counts.
+    fn check_quotas(&self, cluster: &str, replaced: Option<&Vm>) -> Result<(), Rejection> {
         let (offer, allowance) = (self.offer, self.allowance);
         let size = |specs: &mut dyn Iterator<Item = &VmSpec>, disks: &[crate::Disk]| {
             let (memory_mib, vcpus) = specs.fold((0, 0), |(memory_mib, vcpus), spec| {
@@ -274,11 +276,14 @@ impl Importer<'_> {
                 .map(|disk| disk.grows_to.unwrap_or(0).max(disk.size_bytes));
             [memory_mib, vcpus, sizes.fold(0, u64::saturating_add) >> 20]
         };
+        let disks = replaced.map_or_else(|| offer.disks.clone(), |vm| offer.disks_with(vm));
         let needed = size(
             &mut std::iter::once(&offer.spec).chain(&offer.pending),
-            &offer.disks,
+            &disks,
         );
         let present = self.state.received_from(cluster);
+        let present = present.filter(|vm| Some(vm.id) != replaced.map(|it| it.id));
+        let had = replaced.map(|vm| size(&mut vm.specs(), &vm.disks));
         let present: Vec<_> = present.map(|vm| size(&mut vm.specs(), &vm.disks)).collect();
         let quotas = [
             (text!(QuotaMemory), allowance.memory_mib),
@@ -290,7 +295,8 @@ impl Importer<'_> {
         ];
         for (at, (what, max)) in quotas.into_iter().enumerate() {
             let (used, needed): (u64, u64) = (present.iter().map(|it| it[at]).sum(), needed[at]);
-            if let Some(max) = max.filter(|max| used.saturating_add(needed) > *max) {
+            let grows = had.is_none_or(|had| needed > had[at]);
+            if let Some(max) = max.filter(|max| grows && used.saturating_add(needed) > *max) {
                 return refuse(text!(QuotaExceeded, max, what, used, needed));
             }
         }

@@ -37,7 +37,27 @@ const EXPORTS_MAX: usize = 4_096;
 /// The limit on one move's volume mappings, and on its network mappings.
 const MAPPINGS_MAX: usize = 256;
 
+impl Target {
+    pub(in crate::replicated::apply) fn check_mappings(&self) -> Result<(), Rejection> {
+        if self.volumes.len().max(self.networks.len()) > MAPPINGS_MAX
+            || !(self.networks.iter()).all(|(from, to)| is_plain(from) && is_plain(to))
+        {
+            return refuse(text!(TooManyMappings));
+        }
+        Ok(())
+    }
+}
+
 impl ClusterState {
+    /// Checks that a target's cluster is paired, and that its mappings can be stored.
+    pub(in crate::replicated::apply) fn check_mappings(
+        &self,
+        target: &Target,
+    ) -> Result<(), Rejection> {
+        self.paired(&target.cluster)?;
+        target.check_mappings()
+    }
+
     /// Checks that a VM can leave the cluster now, and returns the node that sends it.
     ///
     /// # Errors
@@ -50,10 +70,9 @@ impl ClusterState {
         if self.remotes.import_of(vm.id).is_some() {
             return busy(text!(StillArriving, name));
         }
-        if target.volumes.len().max(target.networks.len()) > MAPPINGS_MAX
-            || !(target.networks.iter()).all(|(from, to)| is_plain(from) && is_plain(to))
-        {
-            return refuse(text!(TooManyMappings));
+        self.check_mappings(target)?;
+        if vm.replica.is_some() {
+            return refuse(text!(ReplicatedCannotLeave, name));
         }
         if vm.exported {
             return Err(Rejection::Exported { vm: vm.id });

@@ -105,7 +105,7 @@ impl ClusterState {
             added: known.hotplug.added.clone(),
         };
         let bytes = known.spec.memory_mib << 20;
-        self.take_snapshot(entry, vm, name, SnapshotKind::Contents, false)?;
+        self.take_snapshot(entry, vm, name, (SnapshotKind::Contents, false), None)?;
         if let Some(snapshot) = self.vm_mut(vm)?.snapshots.last_mut()
             && let Some(first) = snapshot.files.first()
         {

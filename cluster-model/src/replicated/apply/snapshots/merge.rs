@@ -151,7 +151,7 @@ impl ClusterState {
     }
 
     /// Takes every step that needs no node.
-    pub(super) fn advance_merges(&mut self, at_ms: u64, vm: VmId) {
+    pub(in crate::replicated::apply) fn advance_merges(&mut self, at_ms: u64, vm: VmId) {
         let Some(known) = self.vms.get(&vm).filter(|_| self.level >= SNAPSHOT_MERGES) else {
             return;
         };

@@ -5,6 +5,7 @@
 use crate::feature_levels::FILE_RECORDS;
 use crate::ids::{LogIndex, VmId, VolumeId};
 use crate::replicated::apply::Entry;
+use crate::replicated::apply::snapshots::OF_REPLICA;
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, Disk, FoundSnapshots, Snapshot, SnapshotSearch, Vm};
@@ -22,7 +23,7 @@ impl ClusterState {
             let left = self
                 .leftovers
                 .values()
-                .filter(|it| !it.keep && it.of == vm.name.as_str());
+                .filter(|it| !it.keep && it.of.trim_start_matches(OF_REPLICA) == vm.name.as_str());
             search
                 .deleted
                 .extend(files.chain(left.map(|it| &it.path)).cloned());

@@ -17,7 +17,7 @@ impl Vm {
     /// Whether a backup, clone or new image is reading the VM. These rely on its present disks.
     pub(crate) fn is_being_copied(&self) -> bool {
         let mut snapshots = self.snapshots.iter();
-        snapshots.any(|it| it.is_readable_contents() && it.temporary)
+        snapshots.any(|it| it.is_readable_contents() && it.temporary && !it.is_capture())
     }
 
     /// Whether a disk can grow, come or go now. Change trackers must be gone first, and a requested snapshot must be taken
@@ -40,10 +40,16 @@ impl Vm {
         })
     }
 
-    /// Marks the change trackers as deleted. They cover only the present disks and sizes.
+    /// Whether a snapshot with contents, even a deleted one, constrains the disks. That of a replica's pass gives way.
+    pub(crate) fn has_lasting_contents(&self) -> bool {
+        let mut snapshots = self.snapshots.iter();
+        snapshots.any(|it| it.keeps == SnapshotKind::Contents && !it.is_capture())
+    }
+
+    /// Marks the change trackers as deleted, and with them a replica's pass. They cover only the present disks and sizes.
     pub(crate) fn delete_trackers(&mut self) {
         for snapshot in &mut self.snapshots {
-            snapshot.deleted |= snapshot.keeps == SnapshotKind::Changes;
+            snapshot.deleted |= snapshot.keeps == SnapshotKind::Changes || snapshot.is_capture();
         }
     }
 
@@ -93,7 +99,7 @@ impl ClusterState {
                 || snapshots
                     .all(|it| it.keeps == SnapshotKind::Changes || it.file_of(number).is_none())
         };
-        !vm.has_contents_kept()
+        !vm.has_lasting_contents()
             || (self.level >= SNAPSHOT_LAYOUTS
                 && vm.snapshots.iter().any(Snapshot::is_readable_contents)
                 && !vm.is_being_copied()

@@ -189,7 +189,7 @@ impl Operation {
 }
 
 /// `YYYYMMDDhhmmssmmm`.
-pub(super) fn stamp(at_ms: u64) -> String {
+pub(crate) fn stamp(at_ms: u64) -> String {
     /// The end of the year 9999.
     const LAST_MS: u64 = 253_402_300_799_999;
     let at_ms = at_ms.min(LAST_MS);

@@ -123,7 +123,8 @@ impl Schedule {
             .vms
             .records()
             .filter(move |vm| !test_vms.contains(&vm.id));
-        vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
+        let vms = vms.filter(|vm| self.selects(vm) && !vm.is_replica());
+        vms.filter(|vm| vm.disks.iter().any(|disk| disk.made))
     }
 
     /// Whether the definition lists the VM itself, as opposed to one of its tags.

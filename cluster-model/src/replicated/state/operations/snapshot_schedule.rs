@@ -61,7 +61,8 @@ impl SnapshotSchedule {
     /// The VMs that it covers. One that has never had data needs no snapshot.
     pub fn vms<'s>(&'s self, state: &'s ClusterState) -> impl Iterator<Item = &'s Vm> {
         let vms = state.vms.records();
-        vms.filter(|vm| self.selects(vm) && vm.disks.iter().any(|disk| disk.made))
+        let vms = vms.filter(|vm| self.selects(vm) && !vm.is_replica());
+        vms.filter(|vm| vm.disks.iter().any(|disk| disk.made))
     }
 
     pub(crate) fn is_due(&self, vm: VmId, now_ms: u64) -> bool {

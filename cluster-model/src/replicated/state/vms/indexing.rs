@@ -17,6 +17,8 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         vm.unfilled_disks().next().map(|_| Key::Unfilled),
         vm.remainder.as_ref().map(|left| Key::ServedBy(left.with)),
         vm.home.map(Key::Home),
+        vm.replica.as_ref().map(|_| Key::Replicated),
+        vm.replica.as_ref().map(|it| Key::Replica(it.id)),
         Some(Key::uuid(vm.uuid())),
     ];
     let nics = vm.specs().flat_map(|spec| &spec.nics).flat_map(|nic| {

@@ -1,6 +1,7 @@
 //! Defines the keys by which VMs are indexed.
 
 use crate::ids::{Name, NodeId, VolumeId};
+use crate::replicated::state::replicas::ReplicaId;
 use crate::replicated::state::{VmUuid, Wwid};
 
 /// A property of a VM that can be looked up.
@@ -21,6 +22,9 @@ pub(crate) enum Key {
     ServedBy(NodeId),
     /// The VM should return to this node.
     Home(NodeId),
+    /// The VM has a replica, or is one.
+    Replicated,
+    Replica(ReplicaId),
     Mac([u8; 6]),
     Uuid(u64),
     File(u64),
@@ -49,7 +53,7 @@ impl Key {
 }
 
 /// FNV-1a.
-pub(super) fn digest(bytes: &[u8]) -> u64 {
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |digest, byte| {
         (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

@@ -44,6 +44,16 @@ fn undo(scene: &Scene) -> Command {
 }
 
 #[test]
+fn a_restore_does_not_replace_the_disks_of_a_vm_that_has_become_a_replica() {
+    let mut scene = scene();
+    let (old, id) = (path(&scene), scene.start(restore(&scene)));
+    let vm = scene.world.state.vms.get_mut(&scene.vm).unwrap();
+    vm.replica = Some(Box::new(crate::replica::tests::receiver()));
+    scene.complete(id);
+    assert_eq!(path(&scene), old);
+}
+
+#[test]
 fn a_restore_keeps_the_identity_and_can_be_undone() {
     let mut scene = scene();
     let backup = scene.start(scene.backup_task(None));

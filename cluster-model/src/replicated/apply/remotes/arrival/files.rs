@@ -200,6 +200,7 @@ impl Importer<'_> {
             claimed_under: None,
             // Its schedule stays behind, and one of the same name here must not delete it.
             schedule: None,
+            replica: None,
             ..offered.clone()
         };
         if self.offer.is_live && snapshot.memory_file().is_some_and(|file| !file.made) {

@@ -57,7 +57,7 @@ impl Importer<'_> {
         Ok(spec)
     }
 
-    fn map_nic(&self, nic: &mut NicSpec) -> Result<String, Rejection> {
+    pub(super) fn map_nic(&self, nic: &mut NicSpec) -> Result<String, Rejection> {
         let from = printable(&nic.bridge);
         if let Some(to) = self.offer.target.networks.get(&nic.bridge) {
             nic.bridge.clone_from(to);

@@ -1,0 +1,66 @@
+//! Messages about replicas.
+
+messages! {
+    // rules/replicas.rs
+    ReplicaRolePending "its role as primary or replica is not on its volume yet"
+    ReplicaVolumeUnfenced(name)
+        "volume {name} is shared by several nodes and has no fence, so it cannot hold a replica; use a fenced volume, or one that a single node reaches"
+    ReplicaVolumeShared(name)
+        "volume {name} is shared between clusters, so it cannot hold a replica; use another volume"
+    ReplicaWithoutDisks(vm) "{vm} has no disks to replicate"
+    ReplicaOfDevice(vm) "{vm} uses a whole device or a SAN adapter, whose changes cannot be tracked"
+    ReplicaAbandoned(cluster, name)
+        "{cluster} no longer has this replica; to end it here too: clusterctl replica delete {name}"
+    ReplicaDisputed(cluster, name)
+        "{cluster} has taken over {name}, so both clusters may run it; to stop it here: clusterctl replica set {name} --allow-stop; to keep both: clusterctl replica delete {name}"
+    ReplicaAwaitsDisks(name) "the disks or snapshots of {name} are being changed"
+    ReplicaAwaitsStart(name) "{name} is waiting for its start"
+    ReplicaAwaitsMerges(name)
+        "{name} has too many points that are kept or not merged yet; see: clusterctl vm snapshot list {name}"
+
+    // apply/replicas.rs
+    NotReplicated(name) "{name} has no replica; to create one: clusterctl replica create {name} --to-cluster CLUSTER"
+    AlreadyReplicated(name, cluster) "{name} is already replicated with {cluster}; see: clusterctl replica list"
+    NeedsPrimary(name, cluster) "this cluster has the replica of {name}; run this command on {cluster}, which has the primary"
+    NeedsReplica(name, cluster) "this cluster has the primary of {name}; run this command on {cluster}, which has the replica"
+    LimitReplicas "replicated VMs"
+    ReplicaCreated(name, cluster) "{name} is now replicated to {cluster}"
+    ReplicaChanged(name) "the replication settings of {name} were changed"
+    ReplicaDeleted(name, cluster) "{name} is no longer replicated with {cluster}"
+    ReplicaStale "the replica has changed meanwhile"
+
+    // apply/replicas/lock.rs
+    ReplicaLocked(name, cluster)
+        "{name} is the replica of a VM in {cluster}, so it cannot be started or changed; use clusterctl replica test, failover or delete"
+    ReplicaSwitching(name, cluster)
+        "{name} is switching to {cluster}; to keep it here: clusterctl replica switch {name} --cancel"
+    ReplicatedCannotLeave(name)
+        "{name} is replicated; use clusterctl replica switch {name}, or first run: clusterctl replica delete {name}"
+    PointInUse(name) "the newest point of the replica {name} cannot be deleted; wait for the next one"
+
+    // apply/replicas/points.rs
+    NoPoint(name) "{name} has no recovery point yet; see: clusterctl replica list"
+
+    // apply/replicas/receiving.rs
+    ReplicaAccepted(name, cluster) "{name} was created as the replica of a VM in {cluster}"
+
+    // apply/replicas/roles.rs
+    FailedOver(name, cluster, point) "{name} takes over from {cluster}, and starts from {point}"
+    TookOver(name, cluster) "{cluster} has handed {name} over to this cluster"
+    TookOverUnverified(name, cluster)
+        "{cluster} has handed {name} over, but its last changes are not known to be here; check its points, and start it: clusterctl vm start {name}"
+    Superseded(name, cluster) "{cluster} has taken over {name}, which is stopped here and becomes its replica"
+    OwnWritesKept(name, point) "the disks of {name} are kept as point {point}, until an administrator deletes it"
+    RoleRestored(name)
+        "the volume of {name} shows that this cluster is its primary; check the VM, and start it: clusterctl vm start {name}"
+
+    // apply/replicas/switches.rs
+    SwitchWithoutPoint(name, cluster) "the copy of {name} in {cluster} must catch up first, so that the guest is down only briefly; see: clusterctl replica list"
+    SwitchUnreversible(name, problem) "{name} could not be replicated back: {problem}"
+    NotSwitching(name) "{name} is not being switched"
+    SwitchRequested(name, cluster) "{name} will switch to {cluster}"
+    SwitchCancelled(name, why) "the switch of {name} was cancelled: {why}"
+    SwitchStalled "the replication has stalled; see: clusterctl replica list"
+    SwitchWithdrawn "an administrator withdrew it"
+    Switched(name, cluster) "{name} was handed over to {cluster}, and is now its replica"
+}

@@ -1,0 +1,279 @@
+//! Tests replicas, and moves VMs between the sites by a switch or a failover.
+
+use cluster_model::remote::{Request, Response};
+use cluster_model::replica::{PointKind, ReplicaCommand};
+use cluster_model::{ClusterState, Name, Outcome, Snapshot, Vm};
+use proto::admin::{
+    ReplicaFailoverRequest, ReplicaPlan, ReplicaPlanned, ReplicaPointChoice, ReplicaSwitchRequest,
+    ReplicaTestRequest,
+};
+use tonic::Status;
+
+use super::{ReplicasService, check, planned, select, views};
+use crate::admin::Principal;
+use crate::admin::error::invalid;
+use crate::admin::service::parse_change;
+use crate::admin::vm::spec;
+use crate::remote::client;
+
+/// Marks the clones of tests.
+const TEST_TAG: &str = "replica-test";
+const REPLICAS: (&str, fn(&Vm) -> bool) = ("replica", Vm::is_replica);
+const PRIMARIES: (&str, fn(&Vm) -> bool) =
+    ("primary", |vm| vm.replica.is_some() && !vm.is_replica());
+
+/// Finds the chosen point, or explains why there is none.
+fn point_of<'s>(
+    state: &'s ClusterState,
+    vm: &'s Vm,
+    choice: &ReplicaPointChoice,
+    now_ms: u64,
+) -> Result<&'s Snapshot, String> {
+    let name = &vm.name;
+    let missing =
+        |what: String| format!("{name} has no point {what}; see: clusterctl replica show {name}");
+    state
+        .check_side(vm.id, false)
+        .map_err(|why| why.in_words(state))?;
+    let id = match (choice.name.trim(), choice.older_than_s) {
+        ("", 0) => None,
+        ("", age_s) => {
+            let before_ms = now_ms.saturating_sub(age_s.saturating_mul(1_000));
+            let point = vm.point_before(before_ms);
+            Some(point.ok_or_else(|| missing("that is so old".into()))?.id)
+        }
+        (wanted, _) => {
+            let mut snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
+            let found = snapshots.find(|it| it.name.as_str() == wanted);
+            Some(
+                found
+                    .ok_or_else(|| missing(format!("named {wanted:?}")))?
+                    .id,
+            )
+        }
+    };
+    state
+        .chosen_point(vm.id, id)
+        .map_err(|why| why.in_words(state))
+}
+
+fn choice_for(
+    vms: &[&Vm],
+    choice: Option<ReplicaPointChoice>,
+) -> Result<ReplicaPointChoice, Status> {
+    let choice = choice.unwrap_or_default();
+    if !choice.name.is_empty() && (vms.len() > 1 || choice.older_than_s > 0) {
+        return Err(invalid(
+            "a point's name applies to a single VM, and excludes an age",
+        ));
+    }
+    Ok(choice)
+}
+
+/// Adds the point, or the reason that there is none, to the plan that `plan` makes for it.
+fn planned_from(
+    state: &ClusterState,
+    vm: &Vm,
+    (point, now_ms): (&Result<&Snapshot, String>, u64),
+    plan: impl FnOnce(&Snapshot) -> ReplicaPlanned,
+) -> ReplicaPlanned {
+    let point = match point {
+        Ok(point) => point,
+        Err(problem) => {
+            let problem = problem.clone();
+            return ReplicaPlanned {
+                problem,
+                ..views::planned(state, vm)
+            };
+        }
+    };
+    let mut plan = plan(point);
+    (plan.point, plan.point_age_s) = (
+        Some(views::point(point)),
+        now_ms.saturating_sub(point.at_ms) / 1_000,
+    );
+    if matches!(point.point(), Some((_, PointKind::Unverified))) {
+        plan.warnings
+            .push("this point was found after a restore, and may be inconsistent".into());
+    }
+    plan
+}
+
+impl ReplicasService {
+    pub(super) async fn replica_test(
+        &self,
+        principal: &Principal,
+        request: ReplicaTestRequest,
+    ) -> Result<ReplicaPlan, Status> {
+        let change = parse_change(principal, request.change.clone())?;
+        let Some(state) = self.state_for(&change)? else {
+            return Ok(ReplicaPlan::default());
+        };
+        let vms = select((principal, &state), request.selection.clone(), REPLICAS)?;
+        let (choice, now_ms) = (
+            choice_for(&vms, request.point.clone())?,
+            self.node.clock().wall_ms(),
+        );
+        let (mut plans, mut commands) = (Vec::new(), Vec::new());
+        for vm in vms {
+            let point = point_of(&state, vm, &choice, now_ms);
+            plans.push(planned_from(
+                &state,
+                vm,
+                (&point, now_ms),
+                |point| match self.test_of(principal, (&state, vm, point), &request) {
+                    Ok((clone, command)) => {
+                        commands.push(command.clone());
+                        ReplicaPlanned {
+                            clone,
+                            ..planned(&state, vm, command)
+                        }
+                    }
+                    Err(status) => ReplicaPlanned {
+                        problem: status.message().to_owned(),
+                        ..views::planned(&state, vm)
+                    },
+                },
+            ));
+        }
+        if !request.dry_run {
+            check(&plans)?;
+            for (plan, command) in plans.iter_mut().zip(commands) {
+                let proposed = self.admin.propose_part(&change, &plan.vm, command.into());
+                if let (_, Outcome::Operation(id)) = proposed.await? {
+                    plan.operation = id.to_string();
+                }
+            }
+        }
+        Ok(ReplicaPlan { vms: plans })
+    }
+
+    /// Returns the clone's name, and the command that creates it.
+    fn test_of(
+        &self,
+        principal: &Principal,
+        (state, vm, point): (&ClusterState, &Vm, &Snapshot),
+        request: &ReplicaTestRequest,
+    ) -> Result<(String, ReplicaCommand), Status> {
+        let name =
+            Name::new(format!("{}-test", vm.name)).map_err(|error| invalid(error.to_string()))?;
+        if state.vm_named(&name).is_some() {
+            return Err(invalid(format!(
+                "{name} already exists; to end an earlier test: clusterctl replica test --end"
+            )));
+        }
+        let view = crate::admin::views::vm(state, &Default::default(), &vm.at_snapshot(point));
+        let mut wanted = view.spec.unwrap_or_default();
+        spec::forget_identity(&mut wanted);
+        // The VM's own tags would put the clone into backup schedules and placement rules.
+        wanted.tags = vec![TEST_TAG.to_owned()];
+        // The built-in VMM cannot disconnect a NIC.
+        wanted.nics.retain(|_| vm.pc().is_some());
+        let clone = name.to_string();
+        let mut target =
+            (self.admin).copy_of(principal, (name, wanted), &request.volume, request.start)?;
+        target
+            .spec
+            .nics
+            .iter_mut()
+            .for_each(|nic| nic.link_down = true);
+        let (vm, point, target) = (vm.id, point.id, Box::new(target));
+        Ok((clone, ReplicaCommand::Test { vm, point, target }))
+    }
+
+    pub(super) async fn replica_switch(
+        &self,
+        principal: &Principal,
+        request: ReplicaSwitchRequest,
+    ) -> Result<ReplicaPlan, Status> {
+        let change = parse_change(principal, request.change)?;
+        let Some(state) = self.state_for(&change)? else {
+            return Ok(ReplicaPlan::default());
+        };
+        let vms = select((principal, &state), request.selection, PRIMARIES)?;
+        let switch = |vms: &[&Vm]| {
+            let vms = vms.iter().map(|vm| vm.id).collect();
+            if request.cancel {
+                ReplicaCommand::CancelSwitch { vms }
+            } else {
+                ReplicaCommand::Switch { vms }
+            }
+        };
+        let mut plans: Vec<ReplicaPlanned> = vms
+            .iter()
+            .map(|vm| planned(&state, vm, switch(&[vm])))
+            .collect();
+        if !request.cancel {
+            self.check_remotes(&state, &vms, &mut plans).await;
+        }
+        self.carry_out((&change, request.dry_run), plans, switch(&vms))
+            .await
+    }
+
+    /// No guest is shut down for a cluster that does not answer, and a lack of memory there gets a warning.
+    async fn check_remotes(&self, state: &ClusterState, vms: &[&Vm], plans: &mut [ReplicaPlanned]) {
+        let mut spare_mib = std::collections::BTreeMap::new();
+        for (vm, plan) in vms
+            .iter()
+            .zip(plans)
+            .filter(|(_, it)| it.problem.is_empty())
+        {
+            let Some(cluster) = vm.replica.as_ref().map(|it| &it.target.cluster) else {
+                continue;
+            };
+            if !spare_mib.contains_key(cluster) {
+                let response =
+                    client::exchange(self.node.dialer(), state, cluster, &Request::Status);
+                let spare = match response.await {
+                    Ok(Response::Status(it)) => {
+                        Ok(it.load.memory_mib.saturating_sub(it.load.used_memory_mib))
+                    }
+                    Ok(_) => Err(format!("{} is not ready", plan.remote)),
+                    Err(error) => Err(error.to_string()),
+                };
+                spare_mib.insert(cluster, spare);
+            }
+            match spare_mib.get_mut(cluster) {
+                Some(Err(problem)) => plan.problem.clone_from(problem),
+                Some(Ok(_)) if vm.ownership.owner.is_none() => {}
+                Some(Ok(spare)) if *spare >= vm.spec.memory_mib => *spare -= vm.spec.memory_mib,
+                _ => plan
+                    .warnings
+                    .push(format!("{} may lack the memory to start it", plan.remote)),
+            }
+        }
+    }
+
+    pub(super) async fn replica_failover(
+        &self,
+        principal: &Principal,
+        request: ReplicaFailoverRequest,
+    ) -> Result<ReplicaPlan, Status> {
+        let change = parse_change(principal, request.change)?;
+        let Some(state) = self.state_for(&change)? else {
+            return Ok(ReplicaPlan::default());
+        };
+        let vms = select((principal, &state), request.selection, REPLICAS)?;
+        let (choice, now_ms) = (
+            choice_for(&vms, request.point)?,
+            self.node.clock().wall_ms(),
+        );
+        let (mut plans, mut chosen) = (Vec::new(), Vec::new());
+        for vm in vms {
+            let point = point_of(&state, vm, &choice, now_ms);
+            plans.push(planned_from(&state, vm, (&point, now_ms), |point| {
+                // A newer point may arrive before the entry does.
+                let id = Some(point.id).filter(|_| choice != ReplicaPointChoice::default());
+                chosen.push((vm.id, id));
+                let mut plan = planned(&state, vm, ReplicaCommand::FailOver { vms: vec![(vm.id, id)] });
+                if point.disk_bytes.len() < vm.disks.len() {
+                    plan.warnings.push("the disks that were added after this point stay as they are, and may be incomplete".into());
+                }
+                plan
+            }));
+        }
+        let command = ReplicaCommand::FailOver { vms: chosen };
+        self.carry_out((&change, request.dry_run), plans, command)
+            .await
+    }
+}
