@@ -109,6 +109,7 @@ test("every page", async ({ admin: page, cluster }) => {
     vms: ["Create VM"],
     "nodes/n2": ["Drain"],
     quotas: ["Add quota"],
+    replicas: ["Replicate VMs"],
     teams: ["Add team"],
     "settings/mail": ["Set up mail"],
     "users/directory": ["Connect a directory"],

@@ -1288,6 +1288,109 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/replicas": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the replicated VMs, and the recovery points in this cluster. */
+        get: operations["ReplicaList"];
+        put?: never;
+        /** Starts to replicate VMs to a remote. */
+        post: operations["ReplicaCreate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/delete": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Ends the replication in this cluster. A primary stays; a replica and its points are deleted. */
+        post: operations["ReplicaDelete"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/failover": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes replicas the primaries and starts them, without asking the remote. */
+        post: operations["ReplicaFailover"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/set": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Changes this cluster's settings of replicated VMs. */
+        post: operations["ReplicaSet"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/switch": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Shuts primaries down, sends their last changes, starts them in the remote, and reverses the direction. */
+        post: operations["ReplicaSwitch"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Clones a point of each replica as VM-test, with disconnected NICs and the tag `replica-test`. */
+        post: operations["ReplicaTest"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/rules": {
         parameters: {
             query?: never;
@@ -4676,6 +4779,131 @@ export interface components {
             state: string;
             /** @description Whether this cluster was recovered, and waits for it to list the VMs that it has received. */
             unconfirmed: boolean;
+        };
+        /** @description Reply to Replicas.ReplicaList. */
+        ReplicaListReply: {
+            replicas: components["schemas"]["ReplicaView"][];
+        };
+        /** @description What a request does to each VM, in start order. A request with a problem is refused, unless it is a dry run. */
+        ReplicaPlan: {
+            vms: components["schemas"]["ReplicaPlanned"][];
+        };
+        /** @description The plan for one VM. */
+        ReplicaPlanned: {
+            /** @description A test's clone, and the operation that creates it. */
+            clone: string;
+            /** @description What becomes of each volume, network and image. */
+            mappings: string[];
+            operation: string;
+            /** @description The point that a test or failover uses, and its age. */
+            point: components["schemas"]["ReplicaPoint"] | null;
+            /** Format: int64 */
+            point_age_s: number;
+            /** @description Why the request cannot be carried out. Empty if it can. */
+            problem: string;
+            remote: string;
+            /** @description The VM's role before the request: primary or replica. */
+            role: string;
+            vm: string;
+            warnings: string[];
+        };
+        /** @description A recovery point, which is a snapshot of the replica. */
+        ReplicaPoint: {
+            /**
+             * Format: date-time
+             * @description The time of its data.
+             */
+            at: string | null;
+            /** @description latest, retained, unreplicated (a former primary's disks) or unverified (found after a restore). */
+            kind: string;
+            name: string;
+            /** @description Whether the guest agent froze the file systems. Unset if no freeze was attempted. */
+            quiesced: boolean | null;
+        };
+        /** @description Chooses a point. Empty: each VM's newest. */
+        ReplicaPointChoiceInput: {
+            /** @description A point or snapshot of a single VM. */
+            name?: string;
+            /**
+             * Format: int64
+             * @description Each VM's newest point that is at least this old.
+             */
+            older_than_s?: number;
+        };
+        /** @description The points that this cluster keeps besides the newest. An unset field keeps its value. */
+        ReplicaRetention: {
+            /** @description Up to 31. Default: 24. */
+            keep: number | null;
+            /** @description The shortest time between two of them. Default: 3600. */
+            keep_every_s: number | null;
+            /** @description The space for each VM's points, beyond which new data is refused. 0: no limit. */
+            space_bytes: number | null;
+        };
+        /** @description The points that this cluster keeps besides the newest. An unset field keeps its value. */
+        ReplicaRetentionInput: {
+            /** @description Up to 31. Default: 24. */
+            keep?: number | null;
+            /** @description The shortest time between two of them. Default: 3600. */
+            keep_every_s?: number | null;
+            /** @description The space for each VM's points, beyond which new data is refused. 0: no limit. */
+            space_bytes?: number | null;
+        };
+        /** @description Selects VMs by name, and those with any of the tags to which the request applies. */
+        ReplicaSelectionInput: {
+            tags?: string[];
+            vms?: string[];
+        };
+        /** @description The primary's settings. An unset field keeps its value. */
+        ReplicaSending: {
+            /** @description Let the remote stop the VM here after its failover. Default: true. */
+            allow_stop: boolean | null;
+            /** @description The rate limit of each VM, after compression. 0: none. */
+            bandwidth_max_bytes_s: number | null;
+            /** @description The interval between points: 30 s to one day. Default: 300. */
+            every_s: number | null;
+            /** @description Have the guest agent freeze the file systems for each point. */
+            quiesce: boolean | null;
+        };
+        /** @description The primary's settings. An unset field keeps its value. */
+        ReplicaSendingInput: {
+            /** @description Let the remote stop the VM here after its failover. Default: true. */
+            allow_stop?: boolean | null;
+            /** @description The rate limit of each VM, after compression. 0: none. */
+            bandwidth_max_bytes_s?: number | null;
+            /** @description The interval between points: 30 s to one day. Default: 300. */
+            every_s?: number | null;
+            /** @description Have the guest agent freeze the file systems for each point. */
+            quiesce?: boolean | null;
+        };
+        /** @description A replicated VM. */
+        ReplicaView: {
+            /** @description Whether the remote has confirmed the present roles. */
+            confirmed: boolean;
+            /**
+             * Format: int64
+             * @description The progress of a copy, in thousandths.
+             */
+            done_permille: number;
+            /** @description The age of that point. */
+            newest_point_age_s: number | null;
+            /**
+             * Format: date-time
+             * @description The time of the newest point that the receiving cluster has; 0 if there is none.
+             */
+            newest_point_at: string | null;
+            /** @description The points in this cluster, oldest first. */
+            points: components["schemas"]["ReplicaPoint"][];
+            /** @description Why it is stalled. */
+            problem: string;
+            /** @description The other cluster. */
+            remote: string;
+            retention: components["schemas"]["ReplicaRetention"] | null;
+            /** @description primary or replica. */
+            role: string;
+            sending: components["schemas"]["ReplicaSending"] | null;
+            /** @description current, overdue, copying, switching or stalled. */
+            state: string;
+            vm: string;
         };
         /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
         Retention: {
@@ -9135,6 +9363,260 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VolumeView"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaList: {
+        parameters: {
+            query?: {
+                vm?: string;
+                /** @description Return the node's last known state without asking a quorum. */
+                stale_ok?: components["parameters"]["stale_ok"];
+                /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
+                fields?: components["parameters"]["fields"];
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaListReply"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaCreate: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    mapping?: components["schemas"]["RemoteMappingInput"] | null;
+                    /** @description The name of a single VM there. Empty: the same. */
+                    new_name?: string;
+                    remote?: string;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                    sending?: components["schemas"]["ReplicaSendingInput"] | null;
+                    /** @description The remote's volume for the disks without a mapping. */
+                    to_volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaDelete: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaFailover: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    point?: components["schemas"]["ReplicaPointChoiceInput"] | null;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaSet: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    retention?: components["schemas"]["ReplicaRetentionInput"] | null;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                    sending?: components["schemas"]["ReplicaSendingInput"] | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaSwitch: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    /** @description Withdraw a switch that has not been committed, and start its guests again. */
+                    cancel?: boolean;
+                    dry_run?: boolean;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaTest: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    dry_run?: boolean;
+                    point?: components["schemas"]["ReplicaPointChoiceInput"] | null;
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
+                    /** @description Start each clone as soon as it is complete. */
+                    start?: boolean;
+                    /** @description The clones' volume. Empty: that of each disk. */
+                    volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
                 };
             };
             503: components["responses"]["Error"];

@@ -8,10 +8,10 @@ export type Tone = "ok" | "info" | "warn" | "bad" | "neutral";
 
 /** The color of each state word of the API. Others are neutral. */
 const STATES: Record<Exclude<Tone, "neutral">, string> = {
-  ok: "up running healthy ok succeeded cut-over online restarts",
-  info: "starting stopping migrating migrates active joining draining invited exported queued",
-  warn: "waiting impaired suspect isolated partial unstable cordoned drained leaving frozen paused held read-only warn warning incomplete preempted aborted",
-  bad: "lost quarantined failed refused unreachable error impossible not-found down",
+  ok: "up running healthy ok succeeded cut-over current online restarts",
+  info: "starting stopping migrating migrates active joining draining invited exported queued copying switching",
+  warn: "waiting impaired suspect isolated partial unstable cordoned drained leaving frozen paused held read-only warn warning incomplete preempted aborted stalled",
+  bad: "lost quarantined failed refused unreachable error impossible not-found down overdue",
 };
 const TONES = new Map(
   Object.entries(STATES).flatMap(([tone, words]) => words.split(" ").map((word) => [word, tone as Tone] as const)),
