@@ -27,6 +27,7 @@ mod reader;
 mod recovery;
 mod refusals;
 mod repair;
+mod replicas;
 mod servers;
 mod share;
 mod sites;
@@ -62,6 +63,9 @@ pub struct Options {
     /// Run this many consecutive backups of a VM with one snapshot, instead of random steps.
     #[arg(long, conflicts_with = "steps")]
     backups: Option<usize>,
+    /// Replicate one VM to a second cluster, and compare its recovery points, instead of the other actions.
+    #[arg(long, conflicts_with_all = ["backups", "extended", "servers", "recovery", "only"])]
+    replicas: bool,
     /// Add a second cluster, disasters, backup schedules, clock steps, discards and NICs.
     #[arg(long, conflicts_with = "backups")]
     extended: bool,
@@ -101,6 +105,10 @@ pub struct Options {
 
 /// Runs the test and returns its summary.
 pub fn run(options: &Options) -> anyhow::Result<String> {
+    if options.replicas {
+        let run = replicas::play(options.seed, options.steps.unwrap_or(200));
+        return tokio::runtime::Runtime::new()?.block_on(run);
+    }
     let deck = Deck::new(options)?;
     let names: Vec<&str> = actions::names().chain([checks::SNAPSHOT_FILES]).collect();
     for name in &options.skip {

@@ -1,6 +1,7 @@
 //! Two paired clusters of real processes. Each calls the other by its entry in [`NAMES`].
 
 pub mod failures;
+pub mod replicas;
 
 use std::net::IpAddr;
 

@@ -55,6 +55,8 @@ enum Bench {
     Clone,
     /// Moves between clusters compared with moves inside one, and the recovery from a partition.
     Remote,
+    /// A replica's lag, traffic, cost for the guest and failover time, over a slow link; needs root.
+    Replica,
     /// The scheduler's plans compared with those of other planners, and its speed at 1,000 nodes.
     Plan,
     /// 32 idle nodes, and the drain, failover and cold start of 100 QEMU guests; needs root.

@@ -54,6 +54,7 @@ mod recovery;
 mod redirection;
 mod remotes;
 mod replacements;
+mod replicas;
 mod requests;
 mod restores_in_place;
 mod scheduling;

@@ -16,6 +16,7 @@ mod migration;
 mod port_security;
 mod probe;
 mod remotes;
+mod replicas;
 mod timeouts;
 mod validation;
 

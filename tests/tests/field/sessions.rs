@@ -3,6 +3,7 @@
 mod file_faults;
 mod key_advice;
 mod long;
+mod replicas;
 mod served_by;
 
 use std::path::{Path, PathBuf};

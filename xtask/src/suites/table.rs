@@ -85,6 +85,8 @@ pub const CLUSTER: Suite = Suite {
         "!tests/tests/field::remotes",
         "tests/tests/field::remotes::vm_moves_with_its_disks_and_snapshots",
         "!tests/tests/field::replacements",
+        "!tests/tests/field::replicas",
+        "tests/tests/field::replicas::a_guest_is_replicated_tested_failed_over_and_brought_back",
         "!tests/tests/field::scheduling",
         "!tests/tests/field::sessions::file_faults",
         "!tests/tests/field::sick_hosts",
@@ -353,6 +355,7 @@ pub const SUITES: &[Suite] = &[
             "lifecycle --steps 200 --seed {seed}",
             "lifecycle --steps 100 --seed {seed} --servers --recovery",
             "lifecycle --steps 100 --seed {seed} --extended",
+            "lifecycle --steps 1000 --seed {seed} --replicas",
         ],
         covers: &[PRODUCT],
         ..required("lifecycle", "new random sequences of actions and disasters, compared with a model")

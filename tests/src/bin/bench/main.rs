@@ -19,6 +19,7 @@ mod plan;
 mod process;
 mod raft;
 mod remote;
+mod replica;
 mod rounds;
 mod scale;
 mod sessions;
@@ -60,6 +61,7 @@ enum Bench {
     Raft(raft::Args),
     Rbd(sessions::Args),
     Remote(remote::Args),
+    Replica(replica::Args),
     Scale(scale::Args),
     Smb(sessions::Args),
     Tls(tls::Args),
@@ -88,6 +90,7 @@ fn main() -> anyhow::Result<()> {
         Bench::Raft(args) => raft::run(args, result),
         Bench::Rbd(args) => sessions::run(sessions::Kind::Rbd, args, result),
         Bench::Remote(args) => remote::run(args, result),
+        Bench::Replica(args) => replica::run(args, result),
         Bench::Scale(args) => scale::run(args, result),
         Bench::Smb(args) => sessions::run(sessions::Kind::Smb, args, result),
         Bench::Tls(args) => tls::run(args, result),
