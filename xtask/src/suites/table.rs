@@ -355,7 +355,7 @@ pub const SUITES: &[Suite] = &[
             "lifecycle --steps 200 --seed {seed}",
             "lifecycle --steps 100 --seed {seed} --servers --recovery",
             "lifecycle --steps 100 --seed {seed} --extended",
-            "lifecycle --steps 1000 --seed {seed} --replicas",
+            "lifecycle --steps 200 --seed {seed} --replicas",
         ],
         covers: &[PRODUCT],
         ..required("lifecycle", "new random sequences of actions and disasters, compared with a model")
@@ -389,6 +389,7 @@ pub const SUITES: &[Suite] = &[
     tasks("chaos", &["chaos --dev --minutes 30 --nodes 5 --server ganesha --seed {seed}"], "30 minutes of faults on five nodes with nfs-ganesha"),
     tasks("chaos-embedded", &["chaos --dev --minutes 30 --seed {seed}"], "30 minutes of faults on three nodes with the embedded NFS server"),
     tasks("recovery", &["lifecycle --steps 1000 --seed {seed} --servers --recovery"], "1,000 random steps with lost state and lost files, on NFS, SMB, Ceph and a fenced LUN"),
+    tasks("replicas", &["lifecycle --steps 1000 --seed {seed} --replicas"], "1,000 random steps on a replicated VM, with kills at both sites"),
     tasks("backups", &["lifecycle --release --backups 400"], "400 consecutive backups of a VM that keeps one snapshot"),
     tasks("soak", &["soak --migrations 200 --failovers 20"], "200 migrations and 20 failovers"),
     tasks("terraform", &["terraform", "web go-client"], "the Terraform provider, and a generated Go client; needs Java"),
@@ -463,6 +464,7 @@ pub const SUITES: &[Suite] = &[
     tasks("bench-plan", &["bench plan"], "the scheduler and a leader at 1,000 nodes"),
     tasks("bench-raft", &["bench raft"], "commit latency"),
     tasks("bench-remote", &["bench remote"], "moves between clusters, compared with moves inside one"),
+    tasks("bench-replica", &["bench replica"], "a replica's lag, traffic and failover over a slow link"),
     tasks("bench-scale", &["bench scale"], "32 idle nodes, and 100 guests through a drain, a failover and a cold start"),
     tasks("bench-tls", &["bench tls"], "the cost of TLS for the migration stream"),
 ];
