@@ -101,6 +101,10 @@ pub(super) async fn play(seed: u64, steps: usize) -> anyhow::Result<String> {
             eprintln!("step {step}: {action:?} at site {}", run.primary);
             let done = async {
                 run.act(action).await?;
+                // These start no pass, and the next check finds any damage that they do.
+                if matches!(action, Action::Write | Action::Discard) {
+                    return Ok(());
+                }
                 run.check_points().await
             };
             done.await

@@ -3,6 +3,8 @@
 //! The load is written through an export, whose monitor has the disk stack of a guest. The kernel limits and counts the
 //! link's traffic, and a relay delays it.
 
+mod aging;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -28,9 +30,15 @@ pub struct Args {
     /// Measured cycles, and failovers of each size.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
+    /// Instead, run this many cycles in quick succession, and compare the last ones with the first.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(50..))]
+    cycles: Option<u16>,
 }
 
 pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
+    if let Some(cycles) = args.cycles {
+        return crate::setup::runtime()?.block_on(aging::measure(cycles.into(), result));
+    }
     if let Some(reason) = host::missing(&["tc", "nft"]) {
         bail!("cannot run: {reason}");
     }
