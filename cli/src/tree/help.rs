@@ -11,7 +11,7 @@ const TASKS: [(&str, &str, &str); 6] = [
     ("Run VMs", "vm image backup migrate operation", "migration"),
     ("Manage the cluster", "status cluster node volume network remote", "drain cordon uncordon"),
     ("Place and protect VMs", "ha replica rule balance capacity", "cpu plan"),
-    ("Monitor and troubleshoot", "events why explain history audit mail", "lease"),
+    ("Monitor and troubleshoot", "events why explain history audit", "mail lease"),
     ("Control access", "user token auth", "team quota"),
 ];
 
@@ -65,7 +65,7 @@ impl HelpLayout for Command {
             .before_help(short)
             .before_long_help(long)
             .after_help(format!(
-                "--help also shows the connection options, examples, and these commands:\n{}",
+                "--help also shows the connection options, examples, and these commands: {}",
                 others.join(", ")
             ))
     }

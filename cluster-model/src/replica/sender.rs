@@ -5,7 +5,7 @@ use crate::ids::VolumeId;
 use crate::remote::PassOffer;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::replicas::SiteRole;
-use crate::replicated::state::{ClusterState, Desired, Snapshot, Vm};
+use crate::replicated::state::{ClusterState, Desired, Vm};
 use crate::text::{text, worded};
 
 /// The pause before a pass that is due at once, so that failing ones do not fill the log.
@@ -93,16 +93,7 @@ pub fn must_release(state: &ClusterState, vm: &Vm) -> bool {
     migration.is_some_and(|it| it.options.storage.is_some()) || state.sending_wait(vm).is_some()
 }
 
-/// The trackers of earlier passes, on which a pass can be based.
-pub fn bases(vm: &Vm, pass: PassId) -> impl Iterator<Item = (PassId, &Snapshot)> {
-    let usable = vm.snapshots.iter().filter(|it| it.taken && !it.deleted);
-    usable.filter_map(move |snapshot| match snapshot.replica? {
-        ReplicaSnapshot::Tracker(id) if id != pass => Some((id, snapshot)),
-        _ => None,
-    })
-}
-
-/// Announces a pass. `bases` are those of [`bases`] that have missed no write.
+/// Announces a pass. `bases` are those of [`Vm::pass_bases`] that have missed no write.
 ///
 /// # Errors
 /// If the VM cannot be described now.

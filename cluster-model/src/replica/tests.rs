@@ -5,7 +5,7 @@ mod roles;
 mod sites;
 
 use self::sites::Sites;
-use super::sender::{self, Duty};
+use super::sender::Duty;
 use super::*;
 use crate::ids::NodeId;
 use crate::remote::Response;
@@ -324,7 +324,7 @@ fn backups_neither_use_nor_expire_the_trackers_of_a_replica() {
             .earlier_trackers(state.open_operations().next().unwrap())
             .is_empty()
     );
-    assert_eq!(sender::bases(sites.vm(0), PassId(0)).count(), 1);
+    assert_eq!(sites.vm(0).pass_bases(PassId(0)).count(), 1);
 }
 
 #[test]

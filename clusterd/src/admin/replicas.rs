@@ -100,7 +100,7 @@ fn check(vms: &[ReplicaPlanned]) -> Result<(), Status> {
             first.vm,
             first.problem,
             if others > 0 {
-                ", and --dry-run lists further problems"
+                ", and a dry run lists further problems"
             } else {
                 ""
             }

@@ -69,9 +69,7 @@ impl Slots {
             .and(replica)
             .map_or(0, |it| now_ms.abs_diff(it.sending.began_at_ms));
         // A slot of an interrupted short pass is given up again if that takes long.
-        let is_long = sender::bases(vm, pass.unwrap_or(PassId(0)))
-            .next()
-            .is_none()
+        let is_long = vm.pass_bases(pass.unwrap_or(PassId(0))).next().is_none()
             || (Duration::from_millis(age_ms) > CAPTURE_TIME_MAX
                 && vm.outgoing_pass().is_some_and(|it| it.done_permille > 0));
         let (own, long) = if is_long {
@@ -231,7 +229,7 @@ async fn intact_bases(
     pass: PassId,
 ) -> Result<Vec<PassId>, ReplicaError> {
     let mut intact = Vec::new();
-    for (id, tracker) in sender::bases(vm, pass) {
+    for (id, tracker) in vm.pass_bases(pass) {
         let mut is_stale = false;
         for disk in 0..tracker.disk_bytes.len() {
             let part = DiskPart {

@@ -13,6 +13,8 @@ const HEURISTICS: &[&str] = &[
     "crate::operations::control",
     "crate::remote::balance",
     "crate::remote::protocol",
+    "crate::replica::protocol",
+    "crate::replica::sender",
     "crate::scheduling",
     "crate::storage::paths",
     "crate::storage::space",

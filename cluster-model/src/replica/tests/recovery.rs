@@ -196,7 +196,7 @@ fn disks_that_change_their_slots_are_compared() {
     let vm = sites.vm(0).id;
     sites.worlds[0].state.vms.get_mut(&vm).unwrap().pending = Some(Box::new(wanted));
     sites.stop(0);
-    assert_eq!(sender::bases(sites.vm(0), PassId(0)).count(), 0);
+    assert_eq!(sites.vm(0).pass_bases(PassId(0)).count(), 0);
     // The guest would be down during the comparison.
     let refusal = sites.worlds[0].refused(ReplicaCommand::Switch { vms: vec![vm] }.into());
     assert!(refusal.to_string().contains("catch up"), "{refusal}");

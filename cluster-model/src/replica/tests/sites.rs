@@ -350,7 +350,7 @@ impl Sites {
     /// Announces the pass until the receiver's answer is final.
     pub(super) fn announce(&mut self, at: usize) -> Response {
         let pass = self.prepare(at);
-        let bases: Vec<PassId> = sender::bases(self.vm(at), pass).map(|it| it.0).collect();
+        let bases: Vec<PassId> = self.vm(at).pass_bases(pass).map(|it| it.0).collect();
         let world = &self.worlds[at];
         let offer =
             sender::announcement(&world.state, self.vm(at), (pass, bases), world.now_ms).unwrap();

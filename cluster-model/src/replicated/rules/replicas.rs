@@ -78,6 +78,15 @@ impl Disk {
 }
 
 impl Vm {
+    /// The trackers of earlier passes, on which a pass can be based.
+    pub fn pass_bases(&self, pass: PassId) -> impl Iterator<Item = (PassId, &Snapshot)> {
+        let usable = self.snapshots.iter().filter(|it| it.taken && !it.deleted);
+        usable.filter_map(move |snapshot| match snapshot.replica? {
+            ReplicaSnapshot::Tracker(id) if id != pass => Some((id, snapshot)),
+            _ => None,
+        })
+    }
+
     /// Whether the VM is the replica of one in another cluster.
     pub fn is_replica(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| !it.is_primary())

@@ -37,7 +37,7 @@ impl ClusterState {
         wait_for(replica.problem.clone())?;
         // The guest would be down while its disks are compared, or while the link catches up.
         let open = replica.sending.pass.map_or(PassId(0), |it| it.id);
-        let has_base = crate::replica::sender::bases(known, open).next().is_some();
+        let has_base = known.pass_bases(open).next().is_some();
         if replica.sending.point_at_ms.is_none() || replica.sending.is_behind || !has_base {
             return wait_for(Some(text!(SwitchWithoutPoint, name, cluster)));
         }
