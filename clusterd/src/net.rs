@@ -27,6 +27,7 @@ use hyper_util::rt::TokioIo;
 use proto::tls;
 use rustls::ClientConfig;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
@@ -59,7 +60,9 @@ const STREAMS_MAX: u32 = 1_024;
 const WINDOW_BYTES: u32 = 4 << 20;
 /// The largest HTTP/2 frame that is accepted: efficient for uploads, and short enough not to delay a heartbeat.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// The limit on cached channels. A cluster has at most 1,000 nodes.
+/// A shared channel is closed after this long without a use, or the keepalives of a cluster would grow with the square of its nodes.
+const CHANNEL_IDLE_MAX: Duration = Duration::from_secs(30);
+/// The limit on cached channels to paired clusters.
 const CHANNELS_MAX: usize = 4_096;
 const LINK_CUT: &str = "this link was cut deliberately";
 /// The error that ends a connection made without a valid certificate.
@@ -75,7 +78,8 @@ pub struct Dialer {
 struct DialerInner {
     local: IpAddr,
     cert_store: CertificateStore,
-    shared: Mutex<HashMap<String, Channel>>,
+    /// Channels by address, with the time of their last use.
+    shared: Mutex<HashMap<String, (Channel, Instant)>>,
     /// Channels to paired clusters, by cluster ID and address.
     remote: Mutex<HashMap<(String, String), Channel>>,
     /// The last known address of each paired cluster's leader.
@@ -116,15 +120,14 @@ impl Dialer {
     /// Returns the shared channel to `host:port`, for short requests. It connects on first use and after failures;
     /// while it cannot, requests fail at once with `Unavailable`.
     pub fn channel(&self, address: &str) -> Result<Channel, AddressError> {
-        if let Some(channel) = self.inner.shared.locked().get(address) {
-            return Ok(channel.clone());
-        }
-        let channel = self.dedicated(address)?;
-        let mut shared = self.inner.shared.locked();
-        if shared.len() >= CHANNELS_MAX {
-            shared.clear();
-        }
-        Ok(shared.entry(address.to_owned()).or_insert(channel).clone())
+        let (mut shared, now) = (self.inner.shared.locked(), Instant::now());
+        let channel = match shared.get(address) {
+            Some((channel, _)) => channel.clone(),
+            None => self.dedicated(address)?,
+        };
+        shared.retain(|_, (_, used)| now - *used < CHANNEL_IDLE_MAX);
+        shared.insert(address.to_owned(), (channel.clone(), now));
+        Ok(channel)
     }
 
     /// Opens a separate connection to `host:port`, for traffic that other requests must not delay.
@@ -534,13 +537,28 @@ impl raft::Dial for Dialer {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn an_address_without_a_port_is_refused() {
+    fn dialer() -> Dialer {
         let authority = crate::certificates::ephemeral::Authority::new().unwrap();
         let cert_store = authority
             .keeper(cluster_model::NodeId(1), cluster_model::NodeRole::Voter)
             .unwrap();
-        let dialer = Dialer::new(IpAddr::from([127, 0, 0, 1]), cert_store);
+        Dialer::new(IpAddr::from([127, 0, 0, 1]), cert_store)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_channels_in_use_stay_open() {
+        let dialer = dialer();
+        dialer.channel("127.0.0.2:7").unwrap();
+        for open in [2, 1] {
+            tokio::time::advance(CHANNEL_IDLE_MAX / 2).await;
+            dialer.channel("127.0.0.3:7").unwrap();
+            assert_eq!(dialer.inner.shared.locked().len(), open);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_address_without_a_port_is_refused() {
+        let dialer = dialer();
         for bad in ["", "127.0.0.1", "host name:7", "a/b"] {
             assert!(dialer.channel(bad).is_err(), "{bad}");
         }

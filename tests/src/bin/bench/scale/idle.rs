@@ -17,8 +17,8 @@ use crate::rounds::Pairs;
 use crate::setup::run_in;
 
 pub const FEW_NODES: u8 = 3;
-/// New nodes probe their QEMU and the volume first.
-const WARM_UP: Duration = Duration::from_secs(10);
+/// New nodes probe their QEMU and the volume first, and then close the connections that they no longer use.
+const WARM_UP: Duration = Duration::from_secs(45);
 
 pub async fn measure(
     cluster: &mut TestCluster,
