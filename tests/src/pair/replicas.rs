@@ -129,11 +129,28 @@ impl TestCluster {
                 disk,
                 ..VmBackupRequest::default()
             };
-            let (mut parts, mut data) = (api.vm_backup(request).await?.into_inner(), Vec::new());
-            while let Some(part) = parts.message().await?.filter(|it| !it.end) {
-                data.resize(part.offset as usize, 0);
-                data.extend_from_slice(&part.data);
-            }
+            let mut data = Vec::new();
+            // A stream that a new fencing token interrupts has no end, and the client must ask for the rest.
+            let read_rest = async || {
+                let offset = data.len() as u64;
+                let rest = VmBackupRequest {
+                    offset,
+                    ..request.clone()
+                };
+                let read = async {
+                    let mut parts = api.vm_backup(rest).await?.into_inner();
+                    while let Some(part) = parts.message().await? {
+                        if part.end {
+                            return Ok(Some(()));
+                        }
+                        data.resize(part.offset as usize, 0);
+                        data.extend_from_slice(&part.data);
+                    }
+                    anyhow::Ok(None)
+                };
+                Ok(read.await.transpose())
+            };
+            wait_until("the point's last part", read_rest).await??;
             disks.push(data);
         }
         Ok(disks)
