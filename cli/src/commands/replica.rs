@@ -290,7 +290,7 @@ async fn delete(
             format!("the replica {} and its points will be deleted", it.vm)
         }
         _ => format!(
-            "{} will no longer be replicated; {} keeps its copy",
+            "{} will no longer be replicated; {} keeps its copy until you run this command there",
             it.vm, it.remote
         ),
     });

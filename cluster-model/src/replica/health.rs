@@ -39,7 +39,11 @@ impl ReplicaState {
         } else if replica.switch.is_some() {
             ReplicaState::Switching
         } else if let Some(problem) = &replica.problem {
-            ReplicaState::Stalled(worded(problem))
+            ReplicaState::Stalled(if replica.is_primary() {
+                worded(problem)
+            } else {
+                format!("{cluster} last reported: {}", worded(problem))
+            })
         } else if vm.newest_point_at_ms().is_none() || is_comparison {
             ReplicaState::Copying(done_permille.unwrap_or(0))
         } else if is_overdue(vm, replica, now_ms) {

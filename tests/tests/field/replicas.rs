@@ -72,8 +72,13 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
         ensure!(east.vm("db").await?.snapshots.is_empty());
         west.refuses("vm start db", "is the replica of a VM in east")
             .await?;
-        east.refuses("-y replica failover db", "run this command on west")
+        ensure!(west.does("vm list").await?.contains("stopped,replica"));
+        east.refuses("-y replica failover db", "already has the primary")
             .await?;
+        west.refuses("-y replica switch db", "replica failover db")
+            .await?;
+        let said = east.does("replica set db --keep 30").await?;
+        ensure!(said.contains("west sets its own retention"), "{said}");
         east.refuses(
             "migrate db --to-cluster west --with-storage",
             "replica switch db",
@@ -83,7 +88,9 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
         west.does("replica test db").await?;
         // The test guest's blocks name its VM, so only `lifecycle` can check a clone's data.
         west.wait_running("db-test").await?;
-        west.does("-y replica test --end").await?;
+        west.does("-y replica test other --end").await?;
+        west.wait_running("db-test").await?;
+        west.does("-y replica test db --end").await?;
 
         pair.cut();
         let said = west.does("-y replica failover db").await?;
@@ -106,6 +113,7 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
             it.problem.contains("east no longer has")
         })
         .await?;
+        east.refuses(CREATE, "replica delete db").await?;
         west.does("-y replica delete db").await?;
         for snapshot in east.vm("db").await?.snapshots {
             east.does(&format!("-y vm snapshot delete db {}", snapshot.name))
@@ -256,8 +264,10 @@ async fn a_full_receiver_keeps_its_points_and_cancels_a_switch() -> anyhow::Resu
         export.close().await?;
         east.refuses("-y replica switch db", "replica set db --space")
             .await?;
-        west.replica_when("db", "the reason", |it| it.state == "stalled")
-            .await?;
+        west.replica_when("db", "the reason", |it| {
+            it.problem.starts_with("east last reported")
+        })
+        .await?;
         ensure!(are_equal(&west.read_point("db", &point).await?[0], &first));
         west.does("replica set db --space off").await?;
         let next = pair.next_point(1, "db", &mut shift_s).await?;

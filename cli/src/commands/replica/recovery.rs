@@ -10,7 +10,7 @@ use proto::admin::{
 };
 
 use super::{Selection, confirm, list, print_plan, text};
-use crate::client::{CliError, Connection};
+use crate::client::{self, CliError, Connection};
 use crate::commands::vm::query::{self, wait_for};
 use crate::{Context, operations, output};
 
@@ -43,8 +43,8 @@ Examples:
 pub(crate) struct TestArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Power off and delete the clones of all tests, instead of starting a test.
-    #[arg(long, conflicts_with_all = ["vms", "tag", "point", "older_than", "volume", "dry_run"])]
+    /// Power off and delete the clones of these VMs, or of all, instead of starting a test.
+    #[arg(long, conflicts_with_all = ["tag", "point", "older_than", "volume", "dry_run"])]
     end: bool,
     #[command(flatten)]
     point: PointArgs,
@@ -60,7 +60,7 @@ pub(crate) struct TestArgs {
 pub(crate) struct SwitchArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Withdraw a switch that has not finished, and start its guests here again.
+    /// Withdraw a switch that has not finished, and restart its guests here.
     #[arg(long)]
     cancel: bool,
     /// Show the plan, and change nothing.
@@ -98,16 +98,23 @@ fn wait_time(c: &Context) -> Duration {
     operations::timeout(c).unwrap_or(WAIT_MAX)
 }
 
-/// Deletes the clones of all tests.
-async fn end_tests(c: &Context, connection: &mut Connection) -> Result<ExitCode, CliError> {
+/// Deletes the clones of the `tested` VMs, or all clones if there are none.
+async fn end_tests(
+    c: &Context,
+    connection: &mut Connection,
+    tested: &[String],
+) -> Result<ExitCode, CliError> {
     let vms = query::list(connection, "").await?.into_iter();
     let clones = vms.filter(|vm| {
         let mut tags = vm.spec.iter().flat_map(|it| &it.tags);
-        vm.name.ends_with("-test") && tags.any(|tag| tag == TEST_TAG)
+        let is_chosen = |original: &str| {
+            tested.is_empty() || tested.iter().any(|it| it == original || *it == vm.name)
+        };
+        vm.name.strip_suffix("-test").is_some_and(is_chosen) && tags.any(|tag| tag == TEST_TAG)
     });
     let names: Vec<String> = clones.map(|vm| vm.name).collect();
     if names.is_empty() {
-        return c.print(&names, "no test is running");
+        return c.print(&names, "there is no such test");
     }
     if !output::confirm(
         c.yes,
@@ -141,7 +148,7 @@ pub(super) async fn test(
     args: TestArgs,
 ) -> Result<ExitCode, CliError> {
     if args.end {
-        return end_tests(c, connection).await;
+        return end_tests(c, connection, &args.selection.vms).await;
     }
     let request = ReplicaTestRequest {
         change: c.change(),
@@ -209,10 +216,13 @@ pub(super) async fn switch(
         .into_inner();
     let words = text::plan(&plan, |it| {
         if args.cancel {
-            format!("{} will stay here", it.vm)
+            format!(
+                "{} will stay here; a guest that was asked to shut down restarts",
+                it.vm
+            )
         } else {
             format!(
-                "{} will shut down here, and continue in {}",
+                "{} will shut down here, or be powered off after its shutdown timeout, and continue in {}",
                 it.vm, it.remote
             )
         }
@@ -233,6 +243,15 @@ pub(super) async fn switch(
     }
     let continues = || "the switch continues; see: clusterctl replica list".to_owned();
     output::unless_interrupted(await_switch(connection, &plan, wait_time(c)), continues).await?;
+    for planned in &plan.vms {
+        let found = query::list(connection, &planned.vm).await?;
+        if found.iter().any(|it| it.shutdown_timed_out) {
+            client::warn(format!(
+                "{} did not shut down in time, and was powered off",
+                planned.vm
+            ));
+        }
+    }
     let done = |it: &proto::admin::ReplicaPlanned| {
         format!(
             "✔ {} has switched to {}, and is replicated back to this cluster",
@@ -318,10 +337,9 @@ pub(super) async fn fail_over(
         wait_for(connection, &vm.vm, VmState::Running, wait_time(c)).await?;
     }
     let state = if c.no_wait { "starts" } else { "runs" };
-    c.print(
-        &plan,
-        text::plan(&plan, |it| {
-            format!("✔ {} {state} here from {}", it.vm, text::point(it))
-        }),
-    )
+    let words = text::plan(&plan, |it| {
+        format!("✔ {} {state} here from {}", it.vm, text::point(it))
+    });
+    let consent = "Until you switch back or set --allow-stop, the other cluster cannot stop a VM that has failed over.";
+    c.print(&plan, format!("{words}\n{consent}"))
 }

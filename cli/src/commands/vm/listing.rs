@@ -126,6 +126,7 @@ impl Column {
     fn cell(self, vm: &VmView, backups: &LastBackups) -> String {
         match self {
             Column::Name => vm.name.clone(),
+            Column::State if vm.replica_of.is_some() => format!("{},replica", vm.state()),
             Column::State if vm.impaired.is_some() => format!("{},impaired", vm.state()),
             Column::State => vm.state().to_string(),
             Column::Node => vm.node.clone(),

@@ -77,6 +77,9 @@ pub(super) fn describe(vm: &VmView) -> String {
             vm.memory_on
         ));
     }
+    if let Some(cluster) = &vm.replica_of {
+        lines.push(format!("replica of   a VM in {cluster}"));
+    }
     if let Some(cause) = &vm.impaired {
         lines.push(format!("impaired     {cause}"));
     }

@@ -20,7 +20,7 @@ pub(crate) const EVERY_S: RangeInclusive<u32> = 30..=86_400;
 pub(crate) const RETAINED_POINTS: RangeInclusive<u32> = 0..=31;
 pub(crate) const RETAINED_EVERY_S: RangeInclusive<u32> = 30..=31 * 86_400;
 /// At a lower rate, one block would take longer than a second.
-pub(crate) const BANDWIDTH_BYTES_S: RangeInclusive<u64> = 64 << 10..=u64::MAX;
+pub(crate) const BANDWIDTH_BYTES_S: RangeInclusive<u64> = 64 << 10..=1 << 40;
 
 impl Replica {
     /// Whether this cluster may run the VM.

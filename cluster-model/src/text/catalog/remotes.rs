@@ -63,7 +63,8 @@ messages! {
     // apply/remotes/arrival/spec.rs
     ImageMapped(name, found) "image {name} → {found}"
     CdEjected(name) "CD {name} is ejected, because the destination has no such image"
-    NoNetworkAllowed(to) "it allows this cluster no network, and the VM uses {to}"
+    NoNetworkAllowed(to)
+        "it allows this cluster no network, and the VM uses {to}; run there: clusterctl remote set NAME --network NETWORKS"
     NetworkNotAllowed(to, allowed, from)
         "it does not allow network {to}, only {allowed}; choose one with --map-network {from}=NAME"
     NetworkMapped(from, to) "network {from} → {to}"

@@ -21,13 +21,17 @@ messages! {
     // apply/replicas.rs
     NotReplicated(name) "{name} has no replica; to create one: clusterctl replica create {name} --to-cluster CLUSTER"
     AlreadyReplicated(name, cluster) "{name} is already replicated with {cluster}; see: clusterctl replica list"
-    NeedsPrimary(name, cluster) "this cluster has the replica of {name}; run this command on {cluster}, which has the primary"
-    NeedsReplica(name, cluster) "this cluster has the primary of {name}; run this command on {cluster}, which has the replica"
+    NeedsPrimary(name, cluster)
+        "this cluster has the replica of {name}; run this command on {cluster}; if that cluster is gone: clusterctl replica failover {name}"
+    NeedsReplica(name, cluster) "this cluster already has the primary of {name}; tests and failovers use its replica in {cluster}"
     LimitReplicas "replicated VMs"
     ReplicaCreated(name, cluster) "{name} is now replicated to {cluster}"
     ReplicaChanged(name) "the replication settings of {name} were changed"
     ReplicaDeleted(name, cluster) "{name} is no longer replicated with {cluster}"
     ReplicaStale "the replica has changed meanwhile"
+
+    // apply/remotes/arrival.rs
+    ReplicaRemains(other) "it still has the replicated VM {other}; to end that there: clusterctl replica delete {other}"
 
     // apply/replicas/lock.rs
     ReplicaLocked(name, cluster)

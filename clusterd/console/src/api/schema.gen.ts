@@ -6193,6 +6193,8 @@ export interface components {
             qemu_cpu_flags: string[];
             /** @description The features that were removed from that model. */
             qemu_cpu_removed: string[];
+            /** @description Set if the VM is a replica, which cannot be started or changed: the cluster that has its primary. */
+            replica_of: string | null;
             /** @description The snapshot whose memory it resumes from at the next start. */
             resumes_from: string;
             /** @description The last error of an operation that the VM's node keeps retrying, such as a start, resize or snapshot. Otherwise empty. */

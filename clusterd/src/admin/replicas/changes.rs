@@ -148,10 +148,18 @@ impl ReplicasService {
             vms: vms.iter().map(|vm| vm.id).collect(),
             change: settings,
         };
-        let plans = vms
-            .iter()
-            .map(|vm| planned(&state, vm, set(&[vm])))
-            .collect();
+        let has_retention = request.retention.unwrap_or_default() != ReplicaRetention::default();
+        let plan_of = |vm: &&Vm| {
+            let mut plan = planned(&state, vm, set(&[vm]));
+            if has_retention && !vm.is_replica() {
+                plan.warnings.push(format!(
+                    "this applies only to points in this cluster; {} sets its own retention",
+                    plan.remote
+                ));
+            }
+            plan
+        };
+        let plans = vms.iter().map(plan_of).collect();
         self.carry_out((&change, false), plans, set(&vms)).await
     }
 

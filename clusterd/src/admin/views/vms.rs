@@ -43,6 +43,9 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         image_disks: image_disks(state, vm),
         cloud_init: None,
         impaired: None,
+        replica_of: (vm.replica.as_ref())
+            .filter(|_| vm.is_replica())
+            .map(|it| state.remotes.label(&it.target.cluster)),
         id: vm.id.0,
         name: vm.name.to_string(),
         state: vm_state(state, vm, monitor).into(),

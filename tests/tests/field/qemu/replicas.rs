@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use proto::admin::VmState;
 use tests::cluster::{Setup, TestCluster};
+use tests::counter;
 use tests::pair::Pair;
 use tests::pc::worker_or_skip;
 
@@ -68,6 +69,24 @@ async fn uefi_guest_with_tpm_is_tested_failed_over_and_brought_back() -> anyhow:
         let count = mark(west, "second").await?;
         west.does("-y replica switch pc").await?;
         finds(east, VM, "second", count).await
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switch_reports_a_guest_that_was_powered_off() -> anyhow::Result<()> {
+    let pair = Pair::start(Setup::nodes(1), "").await?;
+    let [east, west] = &pair.0;
+    let outcome = async {
+        counter::start(east, VM, "n1").await?;
+        east.does("vm set pc --shutdown-timeout 1s").await?;
+        east.does("replica create pc --to-cluster west").await?;
+        east.replica_when(VM, "a point", |it| it.state == "current")
+            .await?;
+        let said = east.ctl(&["-y", "replica", "switch", VM]).await?;
+        ensure!(said.err.contains("was powered off"), "{said:?}");
+        west.wait_running(VM).await.map(drop)
     };
     let outcome = outcome.await;
     pair.finish(outcome)

@@ -98,14 +98,15 @@ pub(super) const CODES: &[ErrorCode] = &[
     },
     ErrorCode {
         name: "E-REMOTE",
-        meaning: "A pairing, a shared volume or a move between clusters does not allow the request.",
+        meaning: "A pairing, a shared volume, a replica or a move between clusters does not allow the request.",
         causes: &[
             "The other cluster is unreachable, has removed the pairing, or does not allow a volume, network or amount that the VM needs.",
             "The VM's name, UUID or MAC address is in use there, or no node there can run it.",
             "The VM is locked by an unfinished move, or by a recovery that a remote has not confirmed yet.",
+            "The VM is a replica, a replica's setting is out of range, or the command belongs at the other site.",
         ],
         next_steps: &[
-            "See `clusterctl remote show NAME` and `clusterctl migration list`. Try a move with `migrate --check`.",
+            "See `clusterctl remote show NAME`, `clusterctl replica list` and `clusterctl migration list`. Try a move with `migrate --check`.",
         ],
         manual: Some("how-to/moving-between-clusters.md"),
     },

@@ -144,7 +144,10 @@ impl Importer<'_> {
         }
         let uuid = self.local_uuid(uuid)?;
         if let Some(other) = state.vm_known_as(uuid) {
-            let problem = text!(RemoteUuidTaken, other = other.name, uuid);
+            let problem = match other.replica {
+                Some(_) => text!(ReplicaRemains, other = other.name),
+                None => text!(RemoteUuidTaken, other = other.name, uuid),
+            };
             // An aborted attempt remains until its decision arrives.
             return match state.remotes.import_of(other.id) {
                 Some(_) => super::busy(problem),

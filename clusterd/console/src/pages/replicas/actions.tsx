@@ -76,7 +76,7 @@ export function FailoverDialog({ replica }: { replica: Replica }) {
 export const switchOver = ({ vm, remote }: Replica) =>
   confirm({
     title: `Switch ${vm} to ${remote}`,
-    text: `The guest shuts down here, and starts in ${remote} with all its data. It is then replicated back to this cluster.`,
+    text: `The guest shuts down here, or is powered off after its shutdown timeout, and starts in ${remote}. It is then replicated back to this cluster.`,
     action: "Switch",
     operation: "ReplicaSwitch",
     command: clusterctl("replica switch", [vm]),
@@ -87,7 +87,7 @@ export const switchOver = ({ vm, remote }: Replica) =>
 export const cancelSwitch = ({ vm }: Replica) =>
   confirm({
     title: `Cancel the switch of ${vm}`,
-    text: "The VM stays in this cluster. If the switch has shut the guest down, it starts again.",
+    text: "The VM stays in this cluster. If the guest was asked to shut down, it restarts.",
     action: "Cancel switch",
     operation: "ReplicaSwitch",
     command: clusterctl("replica switch", [vm], { cancel: true }),

@@ -22,6 +22,7 @@ export function Notices({ vm, problemsOnly }: { vm: Vm; problemsOnly: boolean })
         `The VM runs on its storage lease, and ${vm.node} cannot follow requests until it is reconnected. To restart the VM elsewhere, force it to stop, and then start it again.`,
     ],
     ["warn", "Retrying", vm.retrying],
+    ["info", "Replica", vm.replica_of && `Its primary is in ${vm.replica_of}. It cannot be started or changed.`],
     ["info", "Preparing disks", vm.preparing],
     ["bad", "Disks not ready", vm.unprepared],
     ["warn", "The last request failed", vm.could_not],

@@ -1,2 +1,0 @@
-const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-D6n90vMV.js","assets/index-f0Gwyi6M.js","assets/index-C8UW_s6R.css","assets/plot-Saz_VHki.css"])))=>i.map(i=>d[i]);
-import{I as _,_ as o}from"./index-f0Gwyi6M.js";const t=_(()=>o(()=>import("./plot-D6n90vMV.js"),__vite__mapDeps([0,1,2,3])));export{t as C};
