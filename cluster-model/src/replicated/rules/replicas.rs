@@ -44,7 +44,7 @@ impl Replica {
     }
 
     /// Whether both clusters may run the VM, because this one does not let the other stop it.
-    pub fn is_disputed(&self) -> bool {
+    pub(crate) fn is_disputed(&self) -> bool {
         self.is_primary() && self.is_superseded() && !self.role.consents && !self.is_abandoned
     }
 }
@@ -99,7 +99,7 @@ impl Vm {
     }
 
     /// The point from which a failover starts by default.
-    pub fn newest_point(&self) -> Option<&Snapshot> {
+    pub(crate) fn newest_point(&self) -> Option<&Snapshot> {
         let is_verified = |it: &&Snapshot| !matches!(it.point(), Some((_, PointKind::Unverified)));
         self.points()
             .rfind(is_verified)
