@@ -124,7 +124,11 @@ fn rows_cover_exactly_the_cutover_failpoints() {
     let there: BTreeSet<String> = ["clusterd", "monitor-core", "vmm"]
         .into_iter()
         .flat_map(failpoints)
-        .filter(|name| !name.starts_with("operation.") && !name.starts_with("remote."))
+        .filter(|name| {
+            !["operation.", "remote.", "replica."]
+                .iter()
+                .any(|it| name.starts_with(it))
+        })
         .filter(|name| !NOT_OF_A_CUTOVER.contains(&&**name))
         .collect();
     assert!(there.len() > 10, "{there:?}");
