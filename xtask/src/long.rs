@@ -3,6 +3,7 @@
 mod due;
 mod results;
 
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -34,6 +35,9 @@ pub struct LongArgs {
     /// Repeat the run with this seed [default: a new seed].
     #[arg(long, requires = "name")]
     seed: Option<u32>,
+    /// Build the programs as they are packaged, and run the clusters on them. That saves time over several suites.
+    #[arg(long, requires = "name")]
+    release: bool,
 }
 
 /// Runs or lists suites.
@@ -48,7 +52,7 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
                 suite.is_long(),
                 "run it with: cargo xtask test --suite {name}"
             );
-            run_and_record(suite, args.seed.or(seed))
+            run_and_record(suite, args.seed.or(seed), args.release)
         }
     }
 }
@@ -96,7 +100,7 @@ fn run_due(args: &LongArgs) -> anyhow::Result<()> {
     for (suite, _) in due {
         if began.elapsed().as_secs() / 60 + minutes(suite) > budget {
             println!("{} does not fit into the remaining time", suite.name);
-        } else if let Err(error) = run_and_record(suite, args.seed) {
+        } else if let Err(error) = run_and_record(suite, args.seed, args.release) {
             println!("{error:#}");
             failed.push(suite.name);
         }
@@ -105,10 +109,18 @@ fn run_due(args: &LongArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
+fn run_and_record(suite: &Suite, seed: Option<u32>, is_release: bool) -> anyhow::Result<()> {
     let commit = git::here().head_in_records();
     let mut commit = commit.context("cannot determine the current git commit")?;
     let tests = compiled::all()?;
+    let (programs, is_other_build) = if is_release {
+        let built = build::installed_and(build::Profile::Release, "test-domain")?;
+        (built, false)
+    } else {
+        let named = build::tested_programs()?;
+        let is_other = named != build::Profile::Dev.folder();
+        (named, is_other)
+    };
     let now = SystemTime::UNIX_EPOCH.elapsed()?;
     let seed = seed.unwrap_or((now.as_secs() % SEED_LIMIT) as u32);
     let began = Instant::now();
@@ -116,10 +128,10 @@ fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
     let expected = tests
         .iter()
         .filter(|it| suite.selects(it) || suite.tasks_run(it));
-    let result = run_tasks(suite, seed, &mut transcript).and_then(|()| transcript.judge(expected));
+    let result = run_tasks(suite, seed, &programs, &mut transcript)
+        .and_then(|()| transcript.judge(expected));
     // Later tasks build whatever the checkout holds by then.
     let covered = suite.covers.concat();
-    let is_other_build = build::tested_programs()? != build::Profile::Dev.folder();
     if !commit.ends_with('+')
         && (is_other_build || !covered.is_empty() && git::here().differs(&commit, &covered))
     {
@@ -148,7 +160,12 @@ fn run_and_record(suite: &Suite, seed: Option<u32>) -> anyhow::Result<()> {
     result.with_context(|| format!("repeat it with: .ci/long {} --seed {seed}", suite.name))
 }
 
-fn run_tasks(suite: &Suite, seed: u32, transcript: &mut Transcript) -> anyhow::Result<()> {
+fn run_tasks(
+    suite: &Suite,
+    seed: u32,
+    programs: &Path,
+    transcript: &mut Transcript,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     let tests = suite.test_task(build::kvm().is_ok());
     let tasks = suite
@@ -170,6 +187,7 @@ fn run_tasks(suite: &Suite, seed: u32, transcript: &mut Transcript) -> anyhow::R
             .args(task.split(' '))
             .current_dir(build::root())
             .env("BATON_TIER", "long")
+            .env("BATON_PROGRAMS", programs)
             .env(test::PROPERTY_SEED, seed.to_string());
         let counted = transcript.passed_count;
         let ended = transcript.record(command, std::io::stdout());
