@@ -114,6 +114,14 @@ impl BrokeredVolume {
             .pop())
     }
 
+    /// Succeeds if another host has removed the file since it was found.
+    async fn remove_found(&self, what: &str, found: &FileInfo) -> Result<()> {
+        match self.call(Request::Remove(found.target), Bytes::new()).await {
+            Ok(_) | Err(Failure::NotFound) => Ok(()),
+            Err(failure) => Err(self.failed(what, failure)),
+        }
+    }
+
     async fn require(&self, path: &DiskPath) -> Result<FileInfo> {
         let found = self.lookup(path.as_str()).await?;
         found.ok_or_else(|| VolumeError::NotFound {
@@ -299,8 +307,7 @@ impl Files for BrokeredVolume {
                 if disk.file != Some(handle_of(&found)) {
                     return Err(VolumeError::Replaced { path });
                 }
-                let request = Request::Remove(found.target);
-                self.ask("delete a disk", "", request).await.map(drop)
+                self.remove_found("delete a disk", &found).await
             }
             _ => Ok(()),
         }

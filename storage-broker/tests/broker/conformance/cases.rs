@@ -2,6 +2,7 @@
 //!
 //! On a fenced volume, the old host does not cooperate. On any other, it holds its disk, as an expired lease makes it do.
 
+mod deletion;
 mod holes;
 mod liveness;
 
@@ -51,6 +52,7 @@ pub enum Case {
     Probe,
     Heartbeat,
     Holes,
+    Deletion,
 }
 
 /// `class` is the fence class that certification must assign.
@@ -58,6 +60,7 @@ pub async fn run_all<F: Fixture>(fixture: F, class: &str) {
     let cases = [
         Case::Heartbeat,
         Case::Holes,
+        Case::Deletion,
         Case::Probe,
         Case::AfterEviction(Write::Data),
         Case::AfterEviction(Write::Zeroes { may_free: false }),
@@ -132,6 +135,7 @@ impl<F: Fixture> Suite<F> {
     async fn run(&mut self, case: Case) {
         match case {
             Case::Holes => return self.copies_read_only_the_data().await,
+            Case::Deletion => return self.concurrent_deletions_all_succeed().await,
             Case::Probe => return self.probe_succeeds_only_for_the_owner().await,
             Case::Heartbeat => return self.heartbeat_reaches_another_host().await,
             _ => {}
@@ -185,7 +189,7 @@ impl<F: Fixture> Suite<F> {
                 old.release();
                 writes.spawn(write(old.clone(), Write::Data));
             }
-            Case::Probe | Case::Heartbeat | Case::Holes => unreachable!(),
+            Case::Probe | Case::Heartbeat | Case::Holes | Case::Deletion => unreachable!(),
         }
         if is_frozen {
             // The host does not know of its eviction, so only the array can have stopped its write.

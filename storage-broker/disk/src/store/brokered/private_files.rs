@@ -83,8 +83,7 @@ impl BrokeredVolume {
 
     async fn remove(&self, name: &str) -> Result<()> {
         if let Some(found) = self.lookup(name).await? {
-            self.ask("remove a file", "", Request::Remove(found.target))
-                .await?;
+            self.remove_found("remove a file", &found).await?;
         }
         Ok(())
     }
