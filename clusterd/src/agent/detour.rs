@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use cluster_model::MigrationId;
 use cluster_model::cluster::links::shared_links;
-use cluster_model::{MigrationId, Transport};
 use proto::peer::peer_client::PeerClient;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -25,17 +25,7 @@ impl Executor {
         let source = state.nodes.get(&migration.from)?;
         let own = state.addresses_of(state.nodes.get(&me.node)?);
         let shared = shared_links(state, source, &own);
-        // Unencrypted memory stays on the network that was chosen for it.
-        let transport = migration
-            .options
-            .in_force(state.vms.get(&migration.vm)?, state)
-            .transport;
-        let is_plain = matches!(transport, Some(Transport::Tcp | Transport::Rdma));
-        if is_plain
-            || shared.len() < 2
-            || usual.is_empty()
-            || me.config.migration_advertise.is_some()
-        {
+        if shared.len() < 2 || usual.is_empty() || me.config.migration_advertise.is_some() {
             return None;
         }
         let mut links = Vec::new();

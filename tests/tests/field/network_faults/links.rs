@@ -212,3 +212,17 @@ fn flapping_link_raises_one_alert() -> anyhow::Result<()> {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "long tier: .ci/long network-faults"]
+fn every_transport_migrates_around_a_failed_network() -> anyhow::Result<()> {
+    in_beacon_lab(async |lab| {
+        let _cut = Traffic::between(&[First], &NODES, &NODES).cut()?;
+        wait_moved(lab, &NODES, First, Second).await?;
+        for transport in ["tcp", "compression", "multichannel"] {
+            let line = format!("migrate {} --transport {transport}", tests::beacon::NAME);
+            lab.cluster.does(&line).await?;
+        }
+        lab.wait_progress().await
+    })
+}
