@@ -118,11 +118,10 @@ fn evaluate_fence(recorded: &VolumeView, tested: &VolumeView) -> Finding {
                 "the server does not fence former owners; these tests failed: {}",
                 failures.join("; ")
             ),
-            &if VolumeKind::of(&recorded.url).has_lun_server() {
-                format!("enable SCSI-3 persistent reservations on the array, then {record}")
-            } else {
-                format!("export it with sync and root_squash, without all_squash, then {record}")
-            },
+            &format!(
+                "{}, then {record}",
+                fence_remedy(VolumeKind::of(&recorded.url))
+            ),
         )
     } else if tested.fence_class != recorded.fence_class || tested.settle_ms > recorded.settle_ms {
         let detail = format!(
@@ -132,6 +131,16 @@ fn evaluate_fence(recorded: &VolumeView, tested: &VolumeView) -> Finding {
         Finding::warning("fence", detail, &record)
     } else {
         Finding::ok("fence", "the server rejects former owners")
+    }
+}
+
+fn fence_remedy(kind: VolumeKind) -> &'static str {
+    match kind {
+        VolumeKind::Nfs => "export it with sync and root_squash, without all_squash",
+        VolumeKind::Smb => "use a server that lets the account end its sessions from other hosts",
+        VolumeKind::Rbd => "let the Ceph key blocklist clients, as `profile rbd` does",
+        _ if kind.has_lun_server() => "enable SCSI-3 persistent reservations on the array",
+        _ => "use storage that fences",
     }
 }
 
@@ -147,7 +156,7 @@ fn evaluate_unfenced(volume: &VolumeView) -> Finding {
         _ => Finding::warning(
             "fence",
             "the storage does not fence former owners, so failover waits until a lost host is known to be off",
-            "use an NFS volume, or configure watchdogs or a fence agent",
+            "use NFS, SMB, Ceph or a `lun:` volume, or configure watchdogs or a fence agent",
         ),
     }
 }
@@ -174,6 +183,23 @@ mod tests {
                 evaluate_fence(&volume(recorded), &volume(tested)).state,
                 state
             );
+        }
+    }
+
+    #[test]
+    fn the_remedy_fits_the_kind_of_volume() {
+        for (url, word) in [
+            ("nfs://a/b", "root_squash"),
+            ("smb://a/b", "session"),
+            ("rbd://a/b", "blocklist"),
+            ("lun:/dev/a", "reservations"),
+        ] {
+            let volume = VolumeView {
+                url: url.into(),
+                ..VolumeView::default()
+            };
+            let finding = format!("{:?}", evaluate_fence(&volume, &volume));
+            assert!(finding.contains(word), "{finding}");
         }
     }
 }
