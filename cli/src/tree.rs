@@ -69,7 +69,7 @@ fn rows() -> Vec<Row> {
         command("volume show", volume::show::run, "Show a volume's state, capacity, fencing and VMs"),
         options("volume add", volume::run_with),
         command("volume set", volume::set::run,
-            "Change a volume's credentials, or its address after its server was renumbered or replaced"),
+            "Change a volume's address, credentials, nodes or servers"),
         group("volume trash", volume::trash::run, "List, restore or permanently delete the disks in the trash"),
 
         group("network", network::run, "Manage VM networks"),

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{
     Allowance, RemoteAddRequest, RemoteListRequest, RemoteRemoveRequest, RemoteSetRequest,
-    RemoteView,
+    RemoteView, ReplicaListRequest,
 };
 use proto::token::Secret;
 
@@ -210,7 +210,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             c.print(&remote, describe(&remote))
         }
         Command::Remove { name, force } => {
-            if !output::confirm(c.yes, &format!("End the pairing with {name}?"))? {
+            if !c.yes && !output::confirm(false, &removal_question(&mut connection, &name).await)? {
                 return Ok(ExitCode::FAILURE);
             }
             let (change, text) = (c.change(), format!("✔ removed remote {name}"));
@@ -229,6 +229,21 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             )
         }
     }
+}
+
+async fn removal_question(connection: &mut Connection, name: &str) -> String {
+    // An earlier release has no replicas, and refuses the request.
+    let listed = connection
+        .replicas
+        .replica_list(ReplicaListRequest::default())
+        .await;
+    let replicas = listed.map_or(Vec::new(), |it| it.into_inner().replicas);
+    let warning = match replicas.iter().filter(|it| it.remote == name).count() {
+        0 => String::new(),
+        1 => " One VM is then no longer replicated.".into(),
+        count => format!(" {count} VMs are then no longer replicated."),
+    };
+    format!("End the pairing with {name}?{warning}")
 }
 
 async fn list(connection: &mut Connection, local_only: bool) -> Result<Vec<RemoteView>, CliError> {

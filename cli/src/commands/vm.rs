@@ -175,8 +175,8 @@ Examples:
     },
     /// Delete a stopped VM, its disks and its snapshots.
     ///
-    /// If the cluster has a trash, `volume trash restore` can bring both back for a while. Snapshots are deleted
-    /// permanently.
+    /// If the cluster has a trash, `volume trash restore` can bring the VM and its disks back for a while.
+    /// Snapshots are deleted permanently.
     #[command(alias = "rm")]
     #[command(after_help = "Examples:
   clusterctl vm delete web

@@ -39,7 +39,7 @@ const RULES: &str = "\
 - Separate several VMs with `---`, or list them. All are validated before the first one changes. `-o json` then prints a list of
   objects with `name`, `created` and `changes`.
 - `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
-- An omitted or `null` field gets its default, even in an existing VM. Unless the table gives one, that is empty, 0 or `false`.
+- An omitted or `null` field gets its default, even in an existing VM, except a NIC's `security`. Unless the table gives one, that is empty, 0 or `false`.
 - Sizes, rates and durations also accept [values with a unit](limits.md#spellings), such as `4GiB` or `5m`.
 - NICs without a `mac` match the VM's existing ones by `nic_slots`, then by network if NICs are only added or only
   removed, then in order.

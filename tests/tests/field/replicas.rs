@@ -77,6 +77,8 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
             .await?;
         west.refuses("-y replica switch db", "replica failover db")
             .await?;
+        east.refuses("remote remove west", "no longer replicated")
+            .await?;
         let said = east.does("replica set db --keep 30").await?;
         ensure!(said.contains("west sets its own retention"), "{said}");
         east.refuses(
