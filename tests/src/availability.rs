@@ -10,28 +10,34 @@
 //! | `guest`, `faults` | Starts the guests; injects and repairs the faults |
 //! | `trial` | Runs the rows that share a fault and a volume |
 //! | `ceph_site`, `ceph_rows` | Hosts that run Ceph themselves, and their rows |
+//! | `mixed_site` | A site with every kind of volume, and a paired cluster |
+//! | `usage`, `endurance` | Measures the processes and the state; runs that site for hours |
 
 mod ceph_rows;
 mod ceph_site;
+mod endurance;
 mod faults;
 mod frames;
 mod guest;
 mod host;
+mod mixed_site;
 mod outcome;
 mod rows;
 mod site;
 mod storage;
 mod table;
 mod trial;
+mod usage;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use host_util::testing::wait_until;
 
 pub use self::ceph_site::CephSite;
+pub use self::mixed_site::MixedSite;
 use self::outcome::{Outcome, Outcomes};
 use self::rows::Row;
 use self::site::Site;
@@ -55,6 +61,9 @@ pub struct Options {
     /// Run each fault with every kind of volume, with all kinds of guest at once, and for longer.
     #[arg(long)]
     full: bool,
+    /// Instead, run one cluster with 30 guests and every kind of volume for this long, with a fault every few minutes.
+    #[arg(long, value_name = "MINUTES", conflicts_with_all = ["rows", "only", "full", "resume", "list"])]
+    endurance: Option<u64>,
     /// Rotate the kinds of volume and guest.
     #[arg(long, default_value_t = 0)]
     seed: u32,
@@ -71,6 +80,15 @@ pub struct Options {
 
 /// Runs the selected rows and prints the figures. Fails if a row fails.
 pub fn run(options: &Options) -> anyhow::Result<()> {
+    if let Some(minutes) = options.endurance {
+        if let Some(why) = MixedSite::missing() {
+            bail!("the endurance test cannot run here: {why}");
+        }
+        let duration = Duration::from_secs(minutes.saturating_mul(60));
+        let figures = isolated(async || endurance::run(duration, options.seed).await)?;
+        figures.print(options.json);
+        return Ok(());
+    }
     let mut rows = rows::select(&options.rows, options.full, options.seed as usize)?;
     rows.retain(|_| options.only.is_empty());
     let mut hosted = ceph_rows::select(&options.only)?;
@@ -80,10 +98,9 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         println!("{}", names.join("\n"));
         return Ok(());
     }
-    let missing = test_servers::host::missing(&["qemu-system-x86_64", "as", "nft", "prlimit"]);
-    let mut volumes =
+    let volumes =
         (rows.iter().map(|row| row.volume)).chain(hosted.front().map(|_| Volume::CephHosts));
-    if let Some(why) = missing.or_else(|| volumes.find_map(storage::missing)) {
+    if let Some(why) = site::missing(volumes) {
         bail!("the availability suite cannot run here: {why}");
     }
     let mut outcomes = match &options.resume {
@@ -94,20 +111,18 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     pending.retain(|row| !outcomes.get(&row.name()).is_some_and(Outcome::has_passed));
     hosted.retain(|name| !outcomes.get(*name).is_some_and(Outcome::has_passed));
     while !pending.is_empty() || !hosted.is_empty() {
-        test_servers::host::isolated(|| -> anyhow::Result<()> {
-            network::enter()?;
-            let mut builder = tokio::runtime::Builder::new_multi_thread();
-            let runtime = builder.worker_threads(1).enable_all().build()?;
+        isolated(async || {
             if hosted.is_empty() {
-                return runtime.block_on(run_on_one_site(options, &mut pending, &mut outcomes));
+                return run_on_one_site(options, &mut pending, &mut outcomes).await;
             }
-            runtime.block_on(ceph_rows::run_on_one_site(&mut hosted, |name, outcome| {
+            ceph_rows::run_on_one_site(&mut hosted, |name, outcome| {
                 outcomes.insert(name.to_owned(), outcome);
                 options
                     .resume
                     .iter()
                     .try_for_each(|file| save(file, &outcomes))
-            }))
+            })
+            .await
         })?;
     }
     outcomes.retain(|name, _| names.contains(name));
@@ -116,6 +131,18 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let failed: Vec<String> = outcomes.into_keys().collect();
     ensure!(failed.is_empty(), "these rows failed: {}", failed.join(" "));
     Ok(())
+}
+
+/// Runs a test in new namespaces, which have the first bridge.
+pub fn isolated<T: Send>(
+    test: impl AsyncFnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
+    test_servers::host::isolated(|| {
+        network::enter()?;
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build()?;
+        runtime.block_on(test())
+    })
 }
 
 /// Starts a cluster, and runs rows until one fails or needs a new cluster.
@@ -150,7 +177,7 @@ async fn run_on_one_site(
         if !pending.front().is_some_and(|next| site.suits(*next)) {
             break;
         }
-        let removed = async || guest::remove_all(&site).await.map(Some);
+        let removed = async || guest::remove_all(&site.cluster).await.map(Some);
         let removed = wait_until("the removal of the guests", removed).await;
         removed.with_context(|| format!("logs: {}", site.keep_logs()))?;
     }

@@ -37,6 +37,8 @@ const KEEP_LOGS: &str = "BATON_TEST_KEEP";
 pub struct TestCluster {
     pub local: LocalCluster,
     pub relay: Relay,
+    /// The name or path of the `clusterctl` that runs commands.
+    pub client: String,
     witnesses: PathBuf,
     _reaper: Reaper,
     folder: Option<tempfile::TempDir>,
@@ -142,6 +144,7 @@ impl TestCluster {
         Ok(TestCluster {
             local,
             relay: Relay::start(&[]).await?,
+            client: "clusterctl".into(),
             witnesses,
             _reaper: Reaper::start(folder.path())?,
             folder: Some(folder),

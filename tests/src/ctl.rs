@@ -95,7 +95,7 @@ impl TestCluster {
     pub async fn ctl_at(&self, node: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let node = &self.local.nodes[self.local.index_of(node)?];
         let socket = node.folder.join("clusterd.sock").display().to_string();
-        run_with("clusterctl", arguments, &[("CLUSTERCTL_SERVER", &socket)]).await
+        run_with(&self.client, arguments, &[("CLUSTERCTL_SERVER", &socket)]).await
     }
 
     /// Runs `clusterctl` against the first node that has not been killed.
@@ -105,7 +105,7 @@ impl TestCluster {
             ("CLUSTERCTL_SERVER", &*server),
             ("CLUSTERCTL_TOKEN", &*token),
         ];
-        run_with("clusterctl", arguments, &variables).await
+        run_with(&self.client, arguments, &variables).await
     }
 
     /// Runs a space-separated command line that must succeed, and returns its standard output.
@@ -140,7 +140,7 @@ impl TestCluster {
             ("CLUSTERCTL_SERVER", &*server),
             ("CLUSTERCTL_TOKEN", &*token),
         ];
-        let mut command = command("clusterctl", arguments, &variables)?;
+        let mut command = command(&self.client, arguments, &variables)?;
         command.envs(more.iter().copied());
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         Ok(pipes.spawn()?)

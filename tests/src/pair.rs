@@ -16,11 +16,31 @@ pub const NAMES: [&str; 2] = ["east", "west"];
 /// The second cluster's name for the first one's volume, after [`Pair::share`].
 pub const SHARED: &str = "shared";
 
+/// Pairs two clusters as an administrator does: by pasting the line that one of them prints. Each gets its own options.
+pub(crate) async fn connect(clusters: [&TestCluster; 2], options: [&str; 2]) -> anyhow::Result<()> {
+    let ([east, west], [at_east, at_west]) = (clusters, options);
+    let printed = west.does(&format!("remote add east {at_west}")).await?;
+    let token = printed
+        .split_whitespace()
+        .find(|word| word.starts_with("BP1."));
+    let token = token.context("no pairing token")?;
+    east.does(&format!("remote add west {token} {at_east}"))
+        .await?;
+    for (cluster, other) in [(east, "west"), (west, "east")] {
+        let is_online = async || {
+            let shown = cluster.does(&format!("remote show {other}")).await?;
+            Ok(shown.contains("online").then_some(()))
+        };
+        wait_until("the pairing", is_online).await?;
+    }
+    Ok(())
+}
+
 /// The two clusters.
 pub struct Pair(pub [TestCluster; 2]);
 
 impl Pair {
-    /// Starts and pairs them. Each accepts any amount on its volume, and the options in `allowance`.
+    /// Starts them, and calls [`Pair::connect`].
     pub async fn start(setup: Setup, allowance: &str) -> anyhow::Result<Pair> {
         let (east, west) =
             tokio::try_join!(TestCluster::start(setup.clone()), TestCluster::start(setup))?;
@@ -29,31 +49,13 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Pairs the clusters as an administrator does: by pasting the line that one of them prints.
+    /// Pairs the clusters. Each accepts any amount on its volume, and the options in `allowance`.
     pub async fn connect(&self, allowance: &str) -> anyhow::Result<()> {
         let options = format!(
             "--volume vol-a --directory {} {allowance}",
             std::env::temp_dir().display()
         );
-        let options = options.trim_end();
-        let printed = self.0[1]
-            .does(&format!("remote add east {options}"))
-            .await?;
-        let token = printed
-            .split_whitespace()
-            .find(|word| word.starts_with("BP1."));
-        let token = token.context("no pairing token")?;
-        self.0[0]
-            .does(&format!("remote add west {token} {options}"))
-            .await?;
-        for (cluster, other) in self.0.iter().zip(["west", "east"]) {
-            let is_online = async || {
-                let shown = cluster.does(&format!("remote show {other}")).await?;
-                Ok(shown.contains("online").then_some(()))
-            };
-            wait_until("the pairing", is_online).await?;
-        }
-        Ok(())
+        connect(self.0.each_ref(), [options.trim_end(); 2]).await
     }
 
     /// Shares the first cluster's volume with the second.

@@ -20,7 +20,7 @@ use crate::{build, git};
 /// A required suite should end within this time on two cores. It is also the estimate for one that has never passed.
 const REQUIRED_MINUTES_MAX: u64 = 45;
 /// Ends a suite that hangs. It leaves room for a slower machine, and for building guests and optimized programs.
-const TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
+const TIMEOUT: Duration = Duration::from_secs(3 * 3_600);
 /// Keeps `{seed}0000` and the seeds in the table short.
 const SEED_LIMIT: u64 = 1_000_000;
 

@@ -47,7 +47,7 @@ impl CephSite {
     }
 
     pub(super) fn ceph(&mut self) -> &mut HostedCeph {
-        match &mut self.0.store {
+        match self.0.store() {
             Storage::CephHosts(ceph) => ceph,
             _ => unreachable!("the site was started with Ceph on its hosts"),
         }

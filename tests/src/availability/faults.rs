@@ -53,7 +53,7 @@ async fn set(site: &mut Site, action: Action, is_on: bool) -> anyhow::Result<()>
         Action::Cable(link, defect) => {
             cable(link, defect, is_on)?;
             if link == Link::San {
-                site.store.cut_array(FAULTY, is_on);
+                cut_array(site, is_on);
             }
         }
         Action::Isolate => {
@@ -72,13 +72,13 @@ async fn set(site: &mut Site, action: Action, is_on: bool) -> anyhow::Result<()>
             host.namespace.run("ip", &delete_bridge)?;
             host.namespace.bridge_uplink()?;
         }
-        Action::Storage(fault) => site.store.set(fault, FAULTY, is_on)?,
+        Action::Storage(fault) => site.store().set(fault, FAULTY, is_on)?,
         Action::CutPath => {
             let port = port(Link::San);
             let rule =
                 format!("iifname \"{port}\" ip daddr {ADDRESS} tcp dport != {NFS_PORT} drop");
             filter("store", &[("prerouting", rule)], is_on)?;
-            site.store.cut_array(FAULTY, is_on);
+            cut_array(site, is_on);
         }
         Action::StallCdVolume => site.vol_a.stall(is_on)?,
         Action::KillBrokerAfterSlowWrite => kill_broker_after_slow_write(site).await?,
@@ -93,6 +93,12 @@ async fn set(site: &mut Site, action: Action, is_on: bool) -> anyhow::Result<()>
         }
     }
     Ok(())
+}
+
+fn cut_array(site: &Site, is_cut: bool) {
+    for store in site.stores.values() {
+        store.cut_array(FAULTY, is_cut);
+    }
 }
 
 /// The links go down first, so that the servers see no end of the host's connections.
@@ -152,7 +158,7 @@ fn filter(table: &str, chains: &[(&str, String)], is_on: bool) -> anyhow::Result
 }
 
 async fn kill_broker_after_slow_write(site: &Site) -> anyhow::Result<()> {
-    let Storage::Smb(samba) = &site.store else {
+    let Storage::Smb(samba) = &site.stores[&site.volume] else {
         bail!("only Samba can delay a write");
     };
     let guest = || site.frames.of(site.guests);

@@ -24,6 +24,8 @@ pub struct Observation {
     pub boots: usize,
     /// Whether the latest boot has flushed a write.
     pub has_written: bool,
+    /// The first disk's flushed counter.
+    pub writes: u32,
     pub works: bool,
     /// The sum of the outages.
     pub outage: Duration,
@@ -144,6 +146,7 @@ impl History {
         Observation {
             boots,
             has_written: self.flushed[0].1 == boots,
+            writes: self.flushed[0].0,
             works: blocked.is_none() && self.steady_writes >= STEADY_WRITES,
             outage: self.outage + blocked.unwrap_or_default(),
             stall: self.stall.max(now - self.last_write),

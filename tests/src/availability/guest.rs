@@ -1,12 +1,14 @@
 //! Creates the kinds of guest. All run `guest.s` on QEMU.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use host_util::testing::wait_until;
 use proto::admin::VmListRequest;
 
 use super::site::{FAULTY, Site};
 use super::table::Guest;
+use crate::cluster::TestCluster;
 use crate::counter::boot_disk;
 use crate::network_lab::NODES;
 
@@ -23,16 +25,27 @@ pub async fn start(site: &mut Site, kind: Guest) -> anyhow::Result<u8> {
         Guest::Crowd => "--disk store:1MiB:slow-writer --auto-migrate false",
     };
     import_images(site, kind).await?;
+    let number = create(site, options).await?;
+    // The host may not have probed a new volume yet.
+    let start = format!("vm start g{number} --on {FAULTY}");
+    wait_until(&start, async || site.cluster.does(&start).await.map(Some)).await?;
+    Ok(number)
+}
+
+/// Creates a stopped VM with the next number, and returns that.
+pub async fn create(site: &mut Site, options: &str) -> anyhow::Result<u8> {
     site.guests += 1;
     let number = site.guests;
     let nic = format!("prod,mac=52:54:00:78:00:{number:02x},model=e1000e");
     let create =
         format!("vm create g{number} --firmware bios --memory 32 --nic {nic} {options} --no-start");
     site.cluster.does(&create).await?;
-    // The host may not have probed a new volume yet.
-    let start = format!("vm start g{number} --on {FAULTY}");
-    wait_until(&start, async || site.cluster.does(&start).await.map(Some)).await?;
     Ok(number)
+}
+
+/// Assembles a guest that sends one request and one frame in this many timer ticks, and returns its disk.
+pub fn assemble(folder: &Path, ticks: u32) -> anyhow::Result<PathBuf> {
+    boot_disk(folder, &format!(".set WRITER, {ticks}\n{SOURCE}"))
 }
 
 async fn import_images(site: &mut Site, kind: Guest) -> anyhow::Result<()> {
@@ -44,8 +57,7 @@ async fn import_images(site: &mut Site, kind: Guest) -> anyhow::Result<()> {
         ("writer", 1)
     };
     if site.images.insert(name) {
-        let source = format!(".set WRITER, {ticks}\n{SOURCE}");
-        files.push((name, "store", boot_disk(folder.path(), &source)?));
+        files.push((name, "store", assemble(folder.path(), ticks)?));
     }
     if kind == Guest::Cd && site.images.insert("setup") {
         // The signature of ISO 9660's first volume descriptor.
@@ -107,8 +119,8 @@ fn count_holds(site: &Site) -> anyhow::Result<usize> {
     Ok(holds)
 }
 
-pub async fn remove_all(site: &Site) -> anyhow::Result<()> {
-    let mut api = site.cluster.api().await?.api;
+pub async fn remove_all(cluster: &TestCluster) -> anyhow::Result<()> {
+    let mut api = cluster.api().await?.api;
     for vm in api
         .vm_list(VmListRequest::default())
         .await?
@@ -116,10 +128,10 @@ pub async fn remove_all(site: &Site) -> anyhow::Result<()> {
         .vms
     {
         // The VM may have stopped already.
-        site.cluster
+        cluster
             .ctl(&["vm", "stop", &vm.name, "--force", "--yes"])
             .await?;
-        site.cluster
+        cluster
             .does(&format!("vm delete {} --yes", vm.name))
             .await?;
     }

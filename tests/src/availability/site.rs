@@ -8,6 +8,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -19,7 +20,7 @@ use proto::admin::{ClusterStatusReply, ClusterStatusRequest};
 use super::frames::Frames;
 use super::host::Host;
 use super::rows::Row;
-use super::storage::{ADDRESS, Nfs, Storage};
+use super::storage::{self, ADDRESS, Nfs, Storage};
 use super::table::{Guest, Volume};
 use crate::chaos::network::{self, GUEST_BRIDGE, Network, SUBNET};
 use crate::cluster::{Leases, Setup, TestCluster};
@@ -36,10 +37,16 @@ const GUESTS_MAX: u8 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PRINTED_LINES_MAX: usize = 70;
 
+/// Returns the prerequisite for a site with these volumes that this host lacks, if any.
+pub fn missing(volumes: impl IntoIterator<Item = Volume>) -> Option<String> {
+    let missing = test_servers::host::missing(&["qemu-system-x86_64", "as", "nft", "prlimit"]);
+    missing.or_else(|| volumes.into_iter().find_map(storage::missing))
+}
+
 pub struct Site {
     pub cluster: TestCluster,
     pub hosts: BTreeMap<&'static str, Host>,
-    pub store: Storage,
+    pub stores: BTreeMap<Volume, Storage>,
     pub vol_a: Nfs,
     pub frames: Frames,
     pub images: BTreeSet<&'static str>,
@@ -49,17 +56,29 @@ pub struct Site {
     pub alerted_rows: u32,
     /// Placement avoids a repaired uplink for a while, even with `vm start --on`.
     pub has_lost_uplink: bool,
-    volume: Volume,
+    /// The kind of volume that a fault of one volume affects.
+    pub volume: Volume,
 }
 
 impl Site {
+    /// Starts a cluster with the volume `store`.
     pub async fn start(volume: Volume) -> anyhow::Result<Site> {
+        Site::start_with(&[("store", volume)], BTreeMap::new(), 32_768).await
+    }
+
+    /// Starts a cluster with these volumes, each of another kind. `programs` and `memory_mib` are as in [`Setup`].
+    pub async fn start_with(
+        volumes: &[(&str, Volume)],
+        programs: BTreeMap<String, PathBuf>,
+        memory_mib: u64,
+    ) -> anyhow::Result<Site> {
         let setup = Setup {
             bridge: Some(GUEST_BRIDGE.into()),
-            memory_mib: 32_768,
+            memory_mib,
+            programs,
             ..Setup::new(NODES.len() as u8, Leases::Standard)
         };
-        let (cluster, (hosts, store, vol_a)) = TestCluster::start_with(setup, |plan| {
+        let (cluster, (hosts, stores, vol_a)) = TestCluster::start_with(setup, |plan| {
             (plan.subnet, plan.cpus, plan.settings) = (SUBNET, 64, None);
             network::add_bridge(Network::Storage.bridge(), Some(ADDRESS.parse()?))?;
             network::add_guest_switch()?;
@@ -74,33 +93,44 @@ impl Site {
             plan.enter.insert(SERVER.into(), Vec::new());
             let vol_a = Nfs::start(plan.folder.join(SERVER), NFS_PORT)?;
             plan.volume = Some(vol_a.url());
-            Ok((hosts, Storage::start(volume, plan)?, vol_a))
+            let mut stores = BTreeMap::new();
+            for (_, volume) in volumes {
+                stores.insert(*volume, Storage::start(*volume, plan)?);
+            }
+            Ok((hosts, stores, vol_a))
         })
         .await?;
         let mut site = Site {
             cluster,
             hosts,
-            store,
+            stores,
             vol_a,
             frames: Frames::open()?,
             images: BTreeSet::new(),
             guests: 0,
             alerted_rows: 0,
             has_lost_uplink: false,
-            volume,
+            volume: volumes[0].1,
         };
         let subnet = |network: Network| format!("{}/24", network.address([0u8; 4].into()));
         let networks = [Network::First, Network::Storage].map(subnet).join(",");
-        let arguments = site.store.arguments(&site.cluster.local.plan.folder)?;
-        for line in [
-            format!("cluster set cluster_networks={networks}"),
-            format!("volume add store {arguments}"),
-            format!("network add prod --bridge {GUEST_BRIDGE}"),
-        ] {
+        let mut lines = vec![format!("cluster set cluster_networks={networks}")];
+        for (name, volume) in volumes {
+            let arguments = site.stores[volume].arguments(&site.cluster.local.plan.folder)?;
+            lines.push(format!("volume add {name} {arguments}"));
+        }
+        lines.push(format!("network add prod --bridge {GUEST_BRIDGE}"));
+        for line in lines {
             let done = site.cluster.does(&line).await;
             done.with_context(|| format!("logs: {}", site.keep_logs()))?;
         }
         Ok(site)
+    }
+
+    /// The server that a fault of one volume affects.
+    pub fn store(&mut self) -> &mut Storage {
+        let store = self.stores.get_mut(&self.volume);
+        store.expect("the site was started with this kind of volume")
     }
 
     /// Whether this cluster can run another row.

@@ -1,7 +1,9 @@
 //! The storage servers and their faults. Apart from Ceph on the hosts, they run in the harness's network namespace.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, bail};
 use clusterctl::local::{NFS_PORT, Plan, program};
@@ -10,6 +12,7 @@ use nix::unistd::Pid;
 use test_servers::array::Array;
 use test_servers::ceph::Ceph;
 use test_servers::ceph::hosted::{CephHost, HostedCeph};
+use test_servers::host::run;
 use test_servers::samba::Samba;
 
 use super::host::suspend;
@@ -58,10 +61,10 @@ impl Storage {
             }
             Volume::Lun => {
                 let array = Array::start(&NODES, &[("lun", 16 << 30)]);
-                let broker = program("storage-broker")?;
+                let built = program("storage-broker")?.with_file_name("");
                 for node in NODES {
                     let programs =
-                        array.programs(node, broker.parent().context("no directory")?)?;
+                        array.programs(node, plan.programs.get(node).unwrap_or(&built))?;
                     plan.programs.insert(node.into(), programs);
                 }
                 Storage::Lun(array)
@@ -82,6 +85,17 @@ impl Storage {
             Storage::Rbd(ceph) => format!("{} --keyring {}", ceph.url(), ceph.keyring().display()),
             Storage::CephHosts(it) => format!("{} --keyring {}", it.url(), it.keyring().display()),
             Storage::Lun(_) => "lun:/dev/mock/lun".into(),
+        })
+    }
+
+    /// Lists the files or images as the server has them. A LUN has no server that knows its files.
+    pub fn files(&self) -> anyhow::Result<BTreeSet<String>> {
+        Ok(match self {
+            Storage::Nfs(nfs) => files_below(&nfs.folder),
+            Storage::Smb(samba) => files_below(&samba.path()),
+            Storage::Rbd(ceph) => lines(&ceph.rbd(&["ls", test_servers::ceph::POOL])),
+            Storage::Lun(_) => BTreeSet::new(),
+            Storage::CephHosts(_) => bail!("only an external Ceph can list its images"),
         })
     }
 
@@ -152,6 +166,17 @@ impl Storage {
         }
         Ok(())
     }
+}
+
+/// Returns the relative paths of the files in a directory tree.
+pub fn files_below(root: &Path) -> BTreeSet<String> {
+    let mut find = Command::new("find");
+    find.arg(root).arg("-ignore_readdir_race");
+    lines(&run(find.args(["-type", "f", "-printf", "%P\n"])))
+}
+
+fn lines(text: &str) -> BTreeSet<String> {
+    text.lines().map(String::from).collect()
 }
 
 fn each_node(action: impl Fn(&'static str)) {

@@ -1,0 +1,117 @@
+//! Samples what the processes and the state of clusters use, and finds what keeps growing.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use clusterctl::local::processes_of;
+
+use crate::figures::median;
+
+/// The last quarter of a run may exceed the peak of the first half by this factor, plus [`Measure::slack`]. A leak that has
+/// doubled a value over the run exceeds it.
+const GROWTH_MAX: f64 = 1.2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Measure {
+    MemoryMib,
+    Threads,
+    Descriptors,
+    FileKib,
+}
+
+impl Measure {
+    /// Covers work that happens to be in progress.
+    fn slack(self) -> f64 {
+        match self {
+            Measure::MemoryMib | Measure::Threads | Measure::Descriptors => 4.0,
+            Measure::FileKib => 16.0,
+        }
+    }
+}
+
+/// The samples of each subject, oldest first.
+#[derive(Default)]
+pub struct Usage(BTreeMap<(String, Measure), Vec<f64>>);
+
+impl Usage {
+    pub fn add(&mut self, subject: String, measure: Measure, value: f64) {
+        self.0.entry((subject, measure)).or_default().push(value);
+    }
+
+    /// Samples the processes that work in a directory. Of those with the same name, the largest value counts.
+    pub fn add_processes(&mut self, host: &str, folder: &Path) {
+        let mut largest: BTreeMap<(String, Measure), f64> = BTreeMap::new();
+        for (name, values) in processes_of(folder).into_iter().filter_map(sample) {
+            for (measure, value) in values {
+                let known = largest.entry((name.clone(), measure)).or_default();
+                *known = known.max(value);
+            }
+        }
+        for ((name, measure), value) in largest {
+            self.add(format!("{host} {name}"), measure, value);
+        }
+    }
+
+    /// Returns a line for each series, with the median of each quarter.
+    pub fn table(&self) -> String {
+        let line = |((subject, measure), samples): (&(String, Measure), &Vec<f64>)| {
+            let quarters = samples.chunks(samples.len().div_ceil(4));
+            let medians = quarters.map(|it| format!("{:8.0}", median(it)));
+            let name = format!("{subject} {measure:?}");
+            format!("{name:36}{}\n", String::from_iter(medians))
+        };
+        self.0.iter().map(line).collect()
+    }
+
+    /// Names the series that do not level off.
+    pub fn growing(&self) -> Vec<String> {
+        let mut growing = Vec::new();
+        for ((subject, measure), samples) in &self.0 {
+            let first_half = &samples[..samples.len().div_ceil(2)];
+            let peak = first_half.iter().copied().fold(0.0, f64::max);
+            let late = median(&samples[samples.len() * 3 / 4..]);
+            if late > peak * GROWTH_MAX + measure.slack() {
+                growing.push(format!("{subject} {measure:?}: {peak:.0}, then {late:.0}"));
+            }
+        }
+        growing
+    }
+}
+
+/// Returns a process's name and use, unless it has exited. Its memory excludes mapped files, which the kernel can drop.
+fn sample(pid: i32) -> Option<(String, [(Measure, f64); 3])> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let field = |name: &str| {
+        let rest = status.lines().find_map(|line| line.strip_prefix(name))?;
+        rest.split_whitespace().next()
+    };
+    let number = |name: &str| field(name)?.parse::<f64>().ok();
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
+    let values = [
+        (Measure::MemoryMib, number("RssAnon:")? / 1024.0),
+        (Measure::Threads, number("Threads:")?),
+        (Measure::Descriptors, descriptors as f64),
+    ];
+    Some((field("Name:")?.into(), values))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grows(value: impl Fn(u32) -> u32) -> bool {
+        let mut usage = Usage::default();
+        for round in 0..40 {
+            usage.add("n1".into(), Measure::Descriptors, value(round).into());
+        }
+        !usage.growing().is_empty()
+    }
+
+    #[test]
+    fn a_leak_grows_but_a_warm_up_or_a_spike_does_not() {
+        assert!(grows(|round| 80 + 2 * round));
+        assert!(!grows(|round| 10 * round.min(18)));
+        assert!(!grows(|round| if round == 39 { 500 } else { 80 }));
+    }
+}
