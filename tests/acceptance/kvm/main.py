@@ -46,7 +46,7 @@ def run_steps(vm: Vm, names: list[str]) -> None:
     for name in names:
         print(f"\n== {name}")
         start, host_start = time.monotonic(), vm.host.uptime()
-        if not vm.firmware and name not in ("bios", "uefi"):
+        if not vm.firmware and name not in ("bios", "add-memory", "uefi"):
             vm.boot("bios")
         STEPS[name](vm)
         vm.verify()

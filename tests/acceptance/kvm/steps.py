@@ -141,6 +141,36 @@ def hotplug(vm: Vm) -> None:
     vm.wait_for("the end of the removal", lambda view: not view.get("next"))
 
 
+def add_memory(vm: Vm) -> None:
+    def online_blocks() -> int:
+        # This does the work of a distribution's udev rules. Movable memory is what tmpfs takes first.
+        blocks = "/sys/devices/system/memory/memory*"
+        vm.guest.run(f"for f in {blocks}/state; do if grep -q offline $f; then echo online_movable >$f; fi; done")
+        return vm.guest.run(f"cat {blocks}/state").count("online")
+
+    def checksum() -> str:
+        return vm.guest.run("md5sum /run/added/file")
+
+    vm.boot("bios", "--memory 256 --max-memory 1GiB")
+    before = online_blocks()
+    vm.cluster.run(f"vm set {NAME} --memory 384")
+    vm.host.wait_for("the guest to find the memory", lambda: online_blocks() > before)
+    vm.guest.run("mkdir /run/added; mount -t tmpfs tmpfs /run/added")
+    vm.guest.run("for n in $(seq 16); do cat /run/random; done >/run/added/file")
+    expected = checksum()
+    used = "awk '/zone +Movable/ { z = 1 } z && /pages free/ { f = $3 } z && /managed/ { print $2 - f; exit }'"
+    pages = int(vm.guest.run(f"{used} /proc/zoneinfo"))
+    check(pages * PAGE_BYTES > 8 << 20, f"the guest uses only {pages} pages of the added memory")
+    for options in ("--transport multichannel", "--hot-guest post-copy --downtime-max-ms 50 --bandwidth 20MiB"):
+        # Each copy goes to new pages of the added memory, so a page that the migration misses spreads to the next copy.
+        copy = "cd /run/added; while [ ! -e stop ]; do cp file new; mv new file; sleep 1; done; rm stop"
+        vm.guest.run(f"({copy}) >/dev/null 2>&1 &")
+        vm.migrate(options)
+        vm.wait_for("the end of post-copy", lambda view: not view["memory_on"])
+        vm.guest.run("touch /run/added/stop; while [ -e /run/added/stop ]; do sleep 0.2; done")
+        check(checksum() == expected, f"the added memory has changed in a migration with {options}")
+
+
 def reset(vm: Vm) -> None:
     with vm.restarting():
         vm.cluster.run(f"vm reset {NAME}")
@@ -192,5 +222,6 @@ STEPS: dict[str, Callable[[Vm], None]] = {
     "reset": reset,
     "drain": drain,
     "failover": failover,
+    "add-memory": add_memory,
     "uefi": uefi,
 }

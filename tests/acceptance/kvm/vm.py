@@ -24,14 +24,15 @@ class Vm:
         self.firmware: str | None = None
         self._vcpus = vcpus
 
-    def boot(self, firmware: str) -> None:
-        """Creates and starts the VM, replacing an earlier one."""
+    def boot(self, firmware: str, memory: str = "") -> None:
+        """Creates and starts the VM, replacing an earlier one. `memory` replaces the default memory option."""
+        memory = memory or f"--memory {MEMORY_MIB[firmware]}"
         if self.firmware:
             self.guest.close()
             self.cluster.run(f"vm stop {NAME} --force")
             self.cluster.run(f"vm delete {NAME}")
         self.cluster.run(
-            f"vm create {NAME} --firmware {firmware} --cpu {self._vcpus} --memory {MEMORY_MIB[firmware]} "
+            f"vm create {NAME} --firmware {firmware} --cpu {self._vcpus} {memory} "
             f"--disk {VOLUME}:40MiB:{IMAGE} --nic br0,{MAC} --on-crash restart --no-start"
         )
         self.cluster.run(f"vm start {NAME} --on n1")
