@@ -21,6 +21,13 @@ node_is_up() {
   until clusterctl node list | grep -E "^$1 +up "; do sleep 0.5; done
 }
 
+# The last node may not have reported its new version yet.
+upgrade_is_finalized() {
+  eventually clusterctl cluster upgrade finalize --yes
+  clusterctl node cordon n3 # needs level 5
+  clusterctl uncordon n3
+}
+
 daemon_is_new_and_monitor_is_old() {
   sudo test "/proc/$(systemctl show --value --property MainPID clusterd)/exe" -ef /usr/bin/clusterd || fail "clusterd was not restarted"
   [[ $(sudo readlink "/proc/$(pgrep --oldest --exact vmm)/exe") == *'(deleted)' ]] || fail "the monitor was restarted"

@@ -13,8 +13,8 @@ use clap::Args;
 
 use self::guide::{Action, Answer, Step};
 use self::site::Site;
-use crate::build;
 use crate::guest::{self, pc};
+use crate::{build, upgrade};
 
 const GUIDE: &str = "docs/how-to/install.md";
 
@@ -24,6 +24,9 @@ pub struct AcceptanceArgs {
     /// Use the small worker guest instead of a cloud image with PostgreSQL.
     #[arg(long)]
     short: bool,
+    /// Follow the latest release's guide with its packages, and upgrade all hosts to this checkout on the way.
+    #[arg(long)]
+    upgrade: bool,
     /// Only start the bare hosts and the NFS server, for following the guide by hand.
     #[arg(long)]
     keep: bool,
@@ -31,7 +34,7 @@ pub struct AcceptanceArgs {
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// Instead of following the guide, migrate, freeze and fail over a Linux guest under KVM.
-    #[arg(long, conflicts_with_all = ["short", "keep"])]
+    #[arg(long, conflicts_with_all = ["short", "keep", "upgrade"])]
     kvm: bool,
     #[command(flatten)]
     kvm_args: kvm::KvmArgs,
@@ -42,8 +45,15 @@ pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
     if args.kvm {
         return kvm::run(&args.kvm_args, args.programs.as_deref());
     }
-    let text = read(GUIDE)?;
-    let steps = guide::steps(&text).context(GUIDE)?;
+    let release = args.upgrade.then(upgrade::latest).transpose()?;
+    let text = match &release {
+        Some(release) => fs::read_to_string(upgrade::source(release)?.join(GUIDE))?,
+        None => read(GUIDE)?,
+    };
+    let mut steps = guide::steps(&text).context(GUIDE)?;
+    if args.upgrade {
+        upgrade_instead_of_reinstalling(&mut steps)?;
+    }
     let (recipe, image, workload) = if args.short {
         (pc::WORKER, "worker.qcow2", "tests/acceptance/worker.sh")
     } else {
@@ -51,7 +61,12 @@ pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
     };
     site::check_requirements()?;
     let image = recipe.folder(&guest::cache())?.join(image);
-    let site = Site::start(args.programs.as_deref(), &image, &guide::ports(&text))?;
+    let site = Site::start(
+        args.programs.as_deref(),
+        release.as_deref(),
+        &image,
+        &guide::ports(&text),
+    )?;
     if args.keep {
         site.keep();
     }
@@ -65,6 +80,35 @@ pub fn run(args: &AcceptanceArgs) -> anyhow::Result<()> {
         site.run("n2", "clusterctl demo")?;
     }
     println!("all {} steps of {GUIDE} passed", steps.len());
+    Ok(())
+}
+
+/// Replaces the guide's trial of an upgrade with the steps of docs/how-to/upgrade.md.
+fn upgrade_instead_of_reinstalling(steps: &mut Vec<Step>) -> anyhow::Result<()> {
+    let is_trial = |step: &Step| matches!(&step.action, Action::Run { script, .. } if script.contains("--reinstall"));
+    let at = steps.iter().position(is_trial);
+    let at = at.context("the guide reinstalls no package")?;
+    let line = steps[at].line;
+    let step = |host: &str, action: Action| Step {
+        line,
+        host: host.into(),
+        action,
+    };
+    let run = |script: &str| Action::Run {
+        script: script.into(),
+        answer: None,
+    };
+    let mut upgrade = Vec::new();
+    for host in ["n1", "n2", "n3"] {
+        upgrade.push(step(host, run("sudo apt-get install -y ./new/*.deb")));
+        upgrade.push(step("ws", Action::Check(format!("node_is_up {host}"))));
+    }
+    upgrade.push(step(
+        "ws",
+        run("sudo apt-get install -y ./new/baton-client_*.deb"),
+    ));
+    upgrade.push(step("ws", Action::Check("upgrade_is_finalized".into())));
+    steps.splice(at..=at, upgrade);
     Ok(())
 }
 

@@ -126,7 +126,8 @@ enum Task {
         args: Vec<String>,
     },
     /// Check that guests recover from each fault of one host or path (needs root, QEMU, Samba and Ceph): `--json`,
-    /// `--list`, `--full`, `--resume FILE`, or names of rows. BATON_PROGRAMS selects another build's programs.
+    /// `--list`, `--full`, `--resume FILE`, `--endurance MINUTES`, or names of rows. BATON_PROGRAMS selects another
+    /// build's programs.
     Availability {
         /// Arguments for the suite.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -1,6 +1,6 @@
 //! Checks and tests the Terraform provider, which is a separate workspace in `deploy/terraform`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Subcommand;
@@ -24,23 +24,25 @@ pub enum Task {
 pub fn run(task: Option<&Task>) -> anyhow::Result<()> {
     match task {
         Some(Task::Check) => check(),
-        Some(Task::Test { args }) => test(args),
-        None => test(&[]),
+        Some(Task::Test { args }) => test(build::root(), args),
+        None => test(build::root(), &[]),
     }
 }
 
 fn check() -> anyhow::Result<()> {
-    build::run(cargo().args(["fmt", "--check"]))?;
-    build::run(cargo().args(["clippy", "--locked", "--all-targets", "--", "-Dwarnings"]))?;
-    build::run(cargo().args(["test", "--locked", "--quiet"]))
+    let root = build::root();
+    build::run(cargo(root).args(["fmt", "--check"]))?;
+    build::run(cargo(root).args(["clippy", "--locked", "--all-targets", "--", "-Dwarnings"]))?;
+    build::run(cargo(root).args(["test", "--locked", "--quiet"]))
 }
 
-fn test(args: &[String]) -> anyhow::Result<()> {
+/// Runs the provider and the tests of the source tree `root` against this checkout's programs. `args` go to pytest.
+pub fn test(root: &Path, args: &[String]) -> anyhow::Result<()> {
     let programs = build::for_clusters(&build::PROGRAMS)?;
     conda::install("opentofu", "tofu")?;
     // The path of Cargo's own output depends on the host's architecture.
     build::run(
-        cargo()
+        cargo(root)
             .args(["install", "--locked", "--debug", "--force", "--quiet"])
             .args(["--path", ".", "--root"])
             .arg(target_dir()),
@@ -48,6 +50,7 @@ fn test(args: &[String]) -> anyhow::Result<()> {
     let provider = target_dir().join("bin/terraform-provider-baton");
     build::run(
         web::python("pytest")?
+            .current_dir(root.join("tests/api"))
             .arg("tools/test_terraform.py")
             .args(args)
             .env("BATON_PROGRAMS", programs)
@@ -60,10 +63,10 @@ fn target_dir() -> PathBuf {
 }
 
 /// Runs in the provider's directory, whose Cargo configuration links it statically.
-fn cargo() -> Command {
+fn cargo(root: &Path) -> Command {
     let mut command = build::cargo();
     command
-        .current_dir(build::root().join("deploy/terraform"))
+        .current_dir(root.join("deploy/terraform"))
         .env("CARGO_TARGET_DIR", target_dir());
     command
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use crate::{build, git, sizes, test};
+use crate::{build, git, sizes, terraform, test};
 
 const RELEASES: &str = "tests/releases";
 const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "storage-broker", "vmm"];
@@ -21,12 +21,18 @@ pub struct ReleaseArgs {
     old_programs: Option<PathBuf>,
 }
 
-/// Upgrades a cluster with running guests from the release to this checkout.
+/// Upgrades a cluster with running guests from the release to this checkout. For the latest release, it also upgrades a
+/// site that uses all its features, and tests its clients against this checkout.
 pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
-    test::ignored(
-        "compat::upgrade::",
-        &[("BATON_OLD_PROGRAMS", &args.programs()?)],
-    )
+    let (release, programs) = (args.release()?, args.programs()?);
+    let variables = [("BATON_OLD_PROGRAMS", programs.as_path())];
+    test::ignored("compat::upgrade::", &variables)?;
+    if release != latest()? {
+        return Ok(());
+    }
+    test::ignored("compat::site_upgrade::", &variables)?;
+    let modules = ["drain", "inventory", "vm"].map(|it| format!("test_ansible_{it}.py"));
+    terraform::test(&source(&release)?, &modules)
 }
 
 /// Records the compatibility fixtures of the release.
@@ -66,8 +72,7 @@ pub fn record(args: &ReleaseArgs) -> anyhow::Result<()> {
 
 impl ReleaseArgs {
     fn release(&self) -> anyhow::Result<String> {
-        let release = self.release.clone().or(releases()?.pop());
-        release.context("no release is listed")
+        self.release.clone().map_or_else(latest, Ok)
     }
 
     fn programs(&self) -> anyhow::Result<PathBuf> {
@@ -88,6 +93,11 @@ pub fn releases() -> anyhow::Result<Vec<String>> {
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(names.map(str::to_owned).collect())
+}
+
+/// The latest recorded release.
+pub fn latest() -> anyhow::Result<String> {
+    releases()?.pop().context("no release is listed")
 }
 
 /// The directory with a release's fixtures.
@@ -111,17 +121,33 @@ pub fn source(release: &str) -> anyhow::Result<PathBuf> {
     Ok(folder)
 }
 
+/// Builds the release's .deb packages with its own xtask.
+pub fn debs(release: &str, output: &Path) -> anyhow::Result<()> {
+    let programs = build_release(release)?;
+    build::run(
+        cargo(release, "run")?
+            .args("--package xtask -- package --dev --format deb --programs".split(' '))
+            .arg(programs)
+            .arg("--output")
+            .arg(output),
+    )
+}
+
 fn build_release(release: &str) -> anyhow::Result<PathBuf> {
-    let folder = source(release)?;
     println!("building the programs of {release}");
-    let built = Command::new("cargo")
-        .args(["build", "--quiet", "--locked", "--workspace"])
-        .args(PROGRAMS.map(|name| format!("--bin={name}")))
+    let programs = PROGRAMS.map(|name| format!("--bin={name}"));
+    let built = build::run(cargo(release, "build")?.arg("--workspace").args(programs));
+    built.with_context(|| format!("{release} does not build"))?;
+    Ok(source(release)?.join("target/debug"))
+}
+
+fn cargo(release: &str, subcommand: &str) -> anyhow::Result<Command> {
+    let (folder, mut command) = (source(release)?, build::cargo());
+    command
+        .args([subcommand, "--quiet", "--locked"])
         .env("CARGO_TARGET_DIR", folder.join("target"))
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .env("CARGO_INCREMENTAL", "0")
-        .current_dir(&folder)
-        .status()?;
-    ensure!(built.success(), "{release} does not build");
-    Ok(folder.join("target/debug"))
+        .current_dir(folder);
+    Ok(command)
 }

@@ -9,6 +9,7 @@ mod record;
 mod routes;
 mod script;
 mod servers;
+mod site_upgrade;
 mod upgrade;
 
 use std::fs;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, bail, ensure};
 
 use crate::guest::{self, pc};
-use crate::{build, package};
+use crate::{build, package, upgrade};
 
 /// Ends a step that hangs. The slowest boots a cloud image on an emulated CPU, which takes ten minutes on a busy host.
 const STEP_TIMEOUT: &str = "30m";
@@ -53,12 +53,23 @@ pub fn claim(directory: &Path) -> anyhow::Result<File> {
 }
 
 impl Site {
-    /// Boots bare hosts that have the packages and `image` in their user's home directory.
-    pub fn start(programs: Option<&Path>, image: &Path, ports: &[&str]) -> anyhow::Result<Site> {
+    /// Boots bare hosts that have the packages and `image` in their user's home directory. With `release`, those are the
+    /// release's packages, and this checkout's are in `new`.
+    pub fn start(
+        programs: Option<&Path>,
+        release: Option<&str>,
+        image: &Path,
+        ports: &[&str],
+    ) -> anyhow::Result<Site> {
         let directory = build::target_dir().join("acceptance");
         let lock = claim(&directory)?;
 
-        package::dev_debs(programs, &directory.join("files"))?;
+        let mut files = directory.join("files");
+        if let Some(release) = release {
+            upgrade::debs(release, &files)?;
+            files.push("new");
+        }
+        package::dev_debs(programs, &files)?;
         let cache = std::path::absolute(guest::cache())?;
         symlink(image.canonicalize()?, directory.join("files/debian.qcow2"))?;
         symlink(

@@ -361,10 +361,10 @@ pub const SUITES: &[Suite] = &[
         ..required("lifecycle", "new random sequences of actions and disasters, compared with a model")
     },
     Suite {
-        tasks: &["upgrade"],
-        task_tests: &["tests/tests/field::compat::upgrade"],
+        tasks: &["upgrade", "acceptance --short --upgrade"],
+        task_tests: &["tests/tests/field::compat::site_upgrade", "tests/tests/field::compat::upgrade"],
         covers: &[PRODUCT, &["tests/releases", "tests/tests/field/compat"]],
-        ..required("upgrade", "a rolling upgrade from the latest release, and a rollback with running guests")
+        ..required("upgrade", "a site's rolling upgrade from the latest release, a rollback, and that release's clients")
     },
     Suite {
         tasks: &["web browser", "web api", "terraform"],
@@ -390,6 +390,7 @@ pub const SUITES: &[Suite] = &[
     tasks("chaos-embedded", &["chaos --dev --minutes 30 --seed {seed}"], "30 minutes of faults on three nodes with the embedded NFS server"),
     tasks("recovery", &["lifecycle --steps 1000 --seed {seed} --servers --recovery"], "1,000 random steps with lost state and lost files, on NFS, SMB, Ceph and a fenced LUN"),
     tasks("replicas", &["lifecycle --steps 1000 --seed {seed} --replicas"], "1,000 random steps on a replicated VM, with kills at both sites"),
+    tasks("endurance", &["availability --endurance 120 --seed {seed}"], "two hours of faults and routine work with 30 guests on NFS, SMB, Ceph and a LUN"),
     tasks("backups", &["lifecycle --release --backups 400"], "400 consecutive backups of a VM that keeps one snapshot"),
     tasks("soak", &["soak --migrations 200 --failovers 20"], "200 migrations and 20 failovers"),
     tasks("terraform", &["terraform", "web go-client"], "the Terraform provider, and a generated Go client; needs Java"),
