@@ -93,7 +93,8 @@ async fn has_disk_threads(cluster: &TestCluster, expected: usize) -> anyhow::Res
 fn hotplugged_vm_migrates_and_fails_over() -> anyhow::Result<()> {
     in_lab("qemu_hotplug", async |mut cluster| {
         // Under TCG on a busy host, a guest with two vCPUs can lose the timer of its first CPU while it boots.
-        let vcpus = host_util::guests::kvm().map_or(1, |_| by_tier(1, 2));
+        let uses_kvm = cluster.nodes().await?[0].qemu.ends_with("(kvm)");
+        let vcpus = if uses_kvm { by_tier(1, 2) } else { 1 };
         let options = format!("--firmware uefi --memory 384 --cpu {vcpus}");
         boot(&cluster, &options).await?;
         cluster.does("vm backup pc --to-volume vol-a").await?;

@@ -80,6 +80,8 @@ async fn a_switch_reports_a_guest_that_was_powered_off() -> anyhow::Result<()> {
     let [east, west] = &pair.0;
     let outcome = async {
         counter::start(east, VM, "n1").await?;
+        // The guest reboots at 20, and a reboot would count as its shutdown.
+        counter::counts_beyond(east, VM, 20).await?;
         east.does("vm set pc --shutdown-timeout 1s").await?;
         east.does("replica create pc --to-cluster west").await?;
         east.replica_when(VM, "a point", |it| it.state == "current")
