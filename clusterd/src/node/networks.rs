@@ -41,6 +41,10 @@ pub(super) async fn keep(node: NodeHandle, routes: Routes) {
     };
     let mut probes = Probes::new(node.shared.dialer.clone());
     let mut stored = Plan::read(&config.data_dir);
+    if let Some(stored) = &stored {
+        // The main address already answers probes, so the peers would blame the other networks.
+        listeners.set(stored.further.iter()).await;
+    }
     let mut current = None;
     let (mut proposing, mut storing) = (JoinSet::new(), JoinSet::new());
     loop {

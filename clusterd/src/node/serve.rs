@@ -49,8 +49,10 @@ pub(super) fn serve(
             .await
         }
     };
-    // This outlasts the member's tasks, because a daemon that is stopping still needs the log.
-    let networks = host_util::spawn(super::networks::keep(node.clone(), routes.clone()));
+    // This outlasts the member's tasks, because a daemon that is stopping still needs the log. All listeners must stop
+    // together, or the peers blame the network of the first.
+    let networks = super::networks::keep(node.clone(), routes.clone());
+    host_util::spawn(stop.clone().run_until_cancelled_owned(networks));
     let for_host = tonic::transport::Server::builder()
         .layer(net::AuthorizationLayer::new(authorizer))
         .add_routes(routes)
@@ -71,6 +73,5 @@ pub(super) fn serve(
         stop.cancelled().await;
         // Open `clusterctl` streams must not delay the shutdown.
         host.abort();
-        networks.abort();
     })
 }

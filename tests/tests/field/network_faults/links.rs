@@ -90,6 +90,23 @@ async fn cut_in_turn(
 
 #[test]
 #[ignore = "long tier: .ci/long network-faults"]
+fn restarts_of_a_daemon_are_no_network_failures() -> anyhow::Result<()> {
+    in_beacon_lab(async |lab| {
+        let node = others(lab.host)[1];
+        for _ in 0..4 {
+            lab.cluster.stop_daemon(node).await?;
+            let at = lab.cluster.local.index_of(node)?;
+            lab.cluster.local.start_node(at)?;
+            lab.runs_for(&lab.baseline().await?, OUTAGE).await?;
+            lab.wait_links_up(&Network::ALL.map(Network::name)).await?;
+        }
+        ensure!(count_events(lab, "alert.links-down").await? == 0);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long tier: .ci/long network-faults"]
 fn each_switch_fails_in_turn() -> anyhow::Result<()> {
     in_lab(async |lab| cut_in_turn(lab, &NODES, |it| Traffic::between(it, &NODES, &NODES)).await)
 }
