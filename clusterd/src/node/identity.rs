@@ -90,7 +90,7 @@ pub(super) fn write_identity(data_dir: &Path, stored: &StoredIdentity) -> io::Re
 }
 
 /// The files that make a data directory a member's.
-const MEMBER_FILES: [&str; 4] = ["node.json", "age.json", "raft", "trust"];
+const MEMBER_FILES: [&str; 5] = ["node.json", "age.json", "networks.json", "raft", "trust"];
 
 /// Ends the membership of a node whose daemon is stopped, as [`super::Node::forget`] does for one that runs.
 pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError> {
@@ -165,7 +165,9 @@ mod tests {
         for number in 1..=2 {
             write_identity(folder.path(), &stored).unwrap();
             std::fs::create_dir(folder.path().join("raft")).unwrap();
+            std::fs::write(folder.path().join("networks.json"), "{}").unwrap();
             put_aside(folder.path()).unwrap();
+            assert!(!folder.path().join("networks.json").exists());
             assert!(read_identity(folder.path()).unwrap().is_none());
             let aside = folder.path().join(format!("former-{number}"));
             assert!(aside.join("node.json").exists() && aside.join("raft").exists());
