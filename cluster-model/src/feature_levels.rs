@@ -340,6 +340,9 @@ pub(crate) const VOLUME_SERVERS: u32 = 5;
 /// A VM can have a [replica](crate::replica) in a paired cluster.
 pub const REPLICAS: u32 = 5;
 
+/// A snapshot whose files are too large for their volume is refused or deleted.
+pub(crate) const REFUSED_SNAPSHOTS: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

@@ -33,6 +33,9 @@ pub fn ignored_options(
             "QEMU guests use the tcp transport until you run `cluster upgrade finalize`".into(),
         );
     }
+    if asked.channels > 1 && transport == Some(Transport::Tcp) {
+        ignored.push("the tcp transport uses one connection".into());
+    }
     if post_copy
         && let Some(node) = destination
         && let Some(MigrationSupport {
@@ -58,7 +61,7 @@ pub fn ignored_options(
             String::new()
         };
         ignored.push(format!(
-            "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which is aborted soon after the maximum downtime of {limit_ms} ms{advice}"
+            "without KVM, a VM with added memory or several NUMA nodes is paused for the whole migration, which may be aborted if that exceeds the maximum downtime of {limit_ms} ms{advice}"
         ));
     }
     let mut nodes = source.into_iter().chain(destination);
@@ -120,6 +123,19 @@ mod tests {
             assert_eq!(found.len(), count, "{found:?}");
             assert!(found.iter().all(|it| !it.contains("clusterctl")));
         }
+    }
+
+    #[test]
+    fn channels_with_the_tcp_transport_are_reported() {
+        let mut world = World::new(2, 1_024);
+        let vm = world.running("a", 64, NodeId(1));
+        let asked = MigrationOptions {
+            channels: 4,
+            transport: Some(Transport::Tcp),
+            ..MigrationOptions::default()
+        };
+        let found = ignored_options(&world.state, world.vm(vm), NodeId(2), &asked);
+        assert_eq!(found, ["the tcp transport uses one connection"]);
     }
 
     #[test]

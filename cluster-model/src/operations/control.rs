@@ -315,7 +315,10 @@ impl ControlPass<'_> {
         let read = operation.snapshot_read(0).map(|(snapshot, _)| snapshot);
         for id in operation.tracker.into_iter().chain(read) {
             match vm.snapshot(id).filter(|snapshot| !snapshot.deleted) {
-                None => return failed("E-SNAPSHOT", "its snapshot was deleted, or a disk changed"),
+                None => {
+                    let why = "its snapshot was refused or deleted, or a disk changed";
+                    return failed("E-SNAPSHOT", format!("{why}; see: clusterctl events"));
+                }
                 Some(snapshot) if !snapshot.taken => {
                     return Next::Progress("its snapshot was not taken; see: clusterctl status");
                 }

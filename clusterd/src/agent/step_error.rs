@@ -95,6 +95,11 @@ impl StepError {
             StepError::Broker(BrokerError::ClaimRefused { .. })
             | StepError::DeviceRefused(_)
             | StepError::MissingFile(_) => FailureKind::RefusedForGood,
+            StepError::Broker(BrokerError::Refused { status, .. })
+                if status.code() == tonic::Code::InvalidArgument =>
+            {
+                FailureKind::RefusedForGood
+            }
             StepError::Broker(error) if error.is_passing() => FailureKind::Storage,
             StepError::Owner(OwnerError::Foreign(_)) => FailureKind::NotItsDisks,
             StepError::Owner(_) => FailureKind::Storage,

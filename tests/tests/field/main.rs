@@ -45,6 +45,7 @@ mod network_faults;
 mod nfs_exports;
 mod operations;
 mod outside_writes;
+mod oversized_files;
 mod owners;
 mod post_copy;
 mod prepared_disks;

@@ -29,7 +29,8 @@ pub struct Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |value: &String| {
-            let is_long = value.len() > SHOWN_MAX && !self.what.starts_with("nic ");
+            let is_device = self.what.starts_with("nic ") || self.what.starts_with("disk ");
+            let is_long = value.len() > SHOWN_MAX && !is_device;
             if is_long || value.contains(char::is_control) {
                 format!("({} bytes)", value.len())
             } else {
@@ -199,15 +200,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_nic_is_shown_in_full() {
-        let nic = "lan, rules allow tcp local-port 443".repeat(3);
-        let change = Change {
-            what: "nic 52:54:00:00:00:01".into(),
-            from: None,
-            to: Some(nic.clone()),
-            at_next_start: false,
-        };
-        assert!(change.to_string().contains(&nic));
+    fn a_long_device_is_shown_in_full() {
+        let options = "option, ".repeat(10);
+        for what in ["nic 52:54:00:00:00:01", "disk a:boot.raw"] {
+            let change = Change {
+                what: what.into(),
+                from: None,
+                to: Some(options.clone()),
+                at_next_start: false,
+            };
+            assert!(change.to_string().contains(&options));
+        }
     }
 
     fn vm(disks: &[(&str, &str)]) -> VmView {

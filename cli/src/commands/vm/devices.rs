@@ -307,6 +307,13 @@ pub(super) async fn require_level_4_options(
     Ok(())
 }
 
+/// Whether the end of a disk's value cannot belong to the path of its image.
+fn is_unknown_option(text: &str, end: &str) -> bool {
+    text.splitn(3, ':').nth(2).is_none_or(|image| {
+        end.contains('=') && !image.contains('/') && !std::path::Path::new(image).exists()
+    })
+}
+
 pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
     let (mut text, mut chosen_bus, mut serial, mut read_only) = (text, None, None, None);
     let mut limits = proto::admin::DiskLimits::default();
@@ -318,6 +325,11 @@ pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
             ("read-only", word) => read_only = Some(boolean(word)?),
             (name, value)
                 if option.contains('=') && device_options::set_limit(&mut limits, name, value)? => {
+            }
+            _ if is_unknown_option(text, option) => {
+                return Err(ValueError::Expected(
+                    "the options bus, serial, read-only, or a limit such as iops or rate; see --help",
+                ));
             }
             _ => break,
         }
@@ -427,6 +439,15 @@ pub(super) fn describe_nic(nic: &NicSpec) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_disk_option_is_not_taken_for_a_size_or_an_image() {
+        for text in ["a:1G,depth=64", "a:1G,readonly", "a:1G:base,iop=500"] {
+            let error = disk(text).unwrap_err().to_string();
+            assert!(error.contains("the options bus"), "{text}: {error}");
+        }
+        assert!(disk("a:1G:/images/a,b=c.raw").is_ok());
+    }
 
     #[test]
     fn a_disk_names_its_volume_its_size_and_its_bus() {

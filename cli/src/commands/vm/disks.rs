@@ -1,6 +1,7 @@
 //! `clusterctl vm resize` and `vm prepare`, and the wait for the disk files of a stopped VM.
 
 use std::process::ExitCode;
+use std::time::Instant;
 
 use proto::admin::{VmPrepareRequest, VmResizeRequest, VmState, VmView};
 
@@ -63,8 +64,17 @@ pub(super) async fn await_growth(
 ) -> Result<VmView, CliError> {
     let name = vm.name.clone();
     let is_growing = |vm: &VmView| !c.no_wait && grows_online(vm) && !has_grown(vm);
+    let (began, earlier_error) = (Instant::now(), vm.retrying.clone());
     if is_growing(&vm) {
-        vm = watch(connection, &name, c.timeout, |vm| !is_growing(vm)).await?;
+        let is_failing = |vm: &VmView| !vm.retrying.is_empty() && vm.retrying != earlier_error;
+        let has_news = |vm: &VmView| !is_growing(vm) || is_failing(vm);
+        vm = watch(connection, &name, c.timeout, has_news).await?;
+    }
+    if is_growing(&vm) && !vm.retrying.is_empty() {
+        let error = user_text::escape::line(&vm.retrying);
+        eprintln!("retrying: {error}\nTo cancel the resize, request the disk's current size.");
+        let remaining = c.timeout.saturating_sub(began.elapsed());
+        vm = watch(connection, &name, remaining, |vm| !is_growing(vm)).await?;
     }
     if is_growing(&vm) {
         return Err(CliError::timed_out(format!(

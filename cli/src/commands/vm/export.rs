@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::StreamExt;
-use proto::admin::{EventsRequest, VmDisksInput, VmExportRequest, VmState, VmView};
+use proto::admin::{VmDisksInput, VmExportRequest, VmState, VmView};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::process::Command;
@@ -264,7 +264,8 @@ async fn await_external_end(
         tokio::time::sleep(POLL_INTERVAL).await;
         match find(connection, name).await {
             Ok(vm) if has_ended(&vm, export) => {
-                return CliError::Local(match start_failure(connection, name, export).await {
+                let cause = super::query::first_event(connection, name, "vm.start-failed", export);
+                return CliError::Local(match cause.await {
                     Some(cause) => format!("the export of {name} has ended: {cause}"),
                     None => describe_end(name, &vm.held),
                 });
@@ -275,22 +276,6 @@ async fn await_external_end(
             Ok(_) => {}
         }
     }
-}
-
-/// Finds the reason that the export could not start, if that is why it has ended.
-async fn start_failure(
-    connection: &mut Connection,
-    name: &str,
-    export: Option<u64>,
-) -> Option<String> {
-    let request = EventsRequest {
-        object: format!("vm/{name}"),
-        kind_prefix: "vm.start-failed".into(),
-        after_index: export?,
-        ..Default::default()
-    };
-    let mut events = connection.api.events(request).await.ok()?.into_inner();
-    Some(events.message().await.ok()??.detail)
 }
 
 #[cfg(test)]

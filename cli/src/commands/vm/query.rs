@@ -99,6 +99,23 @@ pub(super) async fn watch(
     }
 }
 
+/// Returns the text of the VM's first event of this kind after a log entry.
+pub(super) async fn first_event(
+    connection: &mut Connection,
+    name: &str,
+    kind: &str,
+    after_index: Option<u64>,
+) -> Option<String> {
+    let request = proto::admin::EventsRequest {
+        object: format!("vm/{name}"),
+        kind_prefix: kind.into(),
+        after_index: after_index?,
+        ..Default::default()
+    };
+    let mut events = connection.api.events(request).await.ok()?.into_inner();
+    Some(events.message().await.ok()??.detail)
+}
+
 /// Fails unless the node exists.
 pub(super) async fn require_node(connection: &mut Connection, text: &str) -> Result<(), CliError> {
     let name = text.strip_prefix("node/").unwrap_or(text);

@@ -11,7 +11,7 @@ use proto::admin::{
 };
 
 use super::find;
-use super::query::POLL_INTERVAL;
+use super::query::{POLL_INTERVAL, first_event};
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
@@ -387,11 +387,15 @@ async fn wait_until_taken(
 ) -> Result<SnapshotView, CliError> {
     let vm = &now.name.clone();
     let deadline = Instant::now() + c.timeout;
+    // A snapshot's ID is the index of the log entry that requested it.
+    let mut requested = None;
     loop {
-        let known = now.snapshots.into_iter().find(|known| known.name == name);
-        let known = known.ok_or_else(|| {
-            CliError::Local(format!("snapshot {name} of {vm} was deleted meanwhile"))
-        })?;
+        let Some(known) = now.snapshots.into_iter().find(|known| known.name == name) else {
+            let refusal = first_event(connection, vm, "vm.snapshot-failed", requested).await;
+            let deleted = || format!("snapshot {name} of {vm} was deleted meanwhile");
+            return Err(CliError::Local(refusal.unwrap_or_else(deleted)));
+        };
+        requested = Some(known.id);
         if known.taken || c.no_wait {
             return Ok(known);
         }

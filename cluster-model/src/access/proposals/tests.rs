@@ -165,6 +165,7 @@ fn rule(command: &Command) -> Rule {
             | SnapshotChange::Kept { .. }
             | SnapshotChange::Resumed { .. }
             | SnapshotChange::Merge(_)
+            | SnapshotChange::Refused { .. }
             | SnapshotChange::Reverted { .. } => Rule::Own,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }

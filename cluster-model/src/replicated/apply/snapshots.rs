@@ -4,10 +4,11 @@ mod memory;
 mod merge;
 
 use super::ownership::stale;
-use super::{Applied, Entry};
-use crate::feature_levels::SNAPSHOT_MERGES;
+use super::{Applied, Entry, REASON_BYTES_MAX, clip};
+use crate::feature_levels::{REFUSED_SNAPSHOTS, SNAPSHOT_MERGES};
 use crate::ids::{DiskId, LogIndex, Name, SnapshotId, Token, VmId};
 use crate::replicated::event::{Object, Severity};
+use crate::replicated::limits::DISK_BYTES;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::snapshots::{
@@ -83,6 +84,9 @@ impl ClusterState {
                 self.snapshots_kept(entry, vm, *token, snapshots)
             }
             SnapshotChange::Reverted { token } => self.reverted(entry, vm, *token),
+            SnapshotChange::Refused { token, why } => {
+                self.snapshots_refused(entry, vm, *token, why)
+            }
         }
     }
 
@@ -191,6 +195,10 @@ impl ClusterState {
         if known.disks.iter().any(|disk| disk.grows_to.is_some()) {
             return bad(text!(SnapshotWhileResizing, vm = known.name));
         }
+        let is_too_large = |disk: &Disk| keeps.file_bytes(disk.size_bytes) > *DISK_BYTES.end();
+        if self.level >= REFUSED_SNAPSHOTS && known.disks.iter().any(is_too_large) {
+            return bad(text!(SnapshotTooLarge, vm = known.name));
+        }
         let id = SnapshotId::of(entry.index);
         let since = known.ownership.token;
         let file = |(number, disk): (usize, &Disk)| Disk {
@@ -280,6 +288,24 @@ impl ClusterState {
             text!(SnapshotDeleted, name, vm_name),
             None,
         );
+        Ok(Outcome::Nothing)
+    }
+
+    fn snapshots_refused(
+        &mut self,
+        entry: &mut Entry<'_>,
+        vm: VmId,
+        token: Token,
+        why: &str,
+    ) -> Applied {
+        let known = self.under(vm, token)?;
+        if known.snapshots.iter().any(Snapshot::can_be_given_up) {
+            let why = clip(why.to_owned(), REASON_BYTES_MAX);
+            let detail = text!(SnapshotRefused, vm = known.name, why);
+            self.drop_snapshots(entry.at_ms, vm, Snapshot::can_be_given_up);
+            let (objects, kind) = (vec![Object::Vm(vm)], "vm.snapshot-failed");
+            self.note(entry, Severity::Warn, objects, kind, detail, None);
+        }
         Ok(Outcome::Nothing)
     }
 

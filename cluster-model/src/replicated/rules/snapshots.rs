@@ -93,6 +93,17 @@ pub fn check_description(description: &str) -> Result<(), Rejection> {
 }
 
 impl Snapshot {
+    /// Whether to delete it if the storage refuses its files. A user may rely on one that was reported as taken, and a
+    /// running VM's replica would ask again at once.
+    pub(crate) fn can_be_given_up(&self) -> bool {
+        let is_expendable = if self.taken {
+            self.temporary || self.keeps == SnapshotKind::Changes
+        } else {
+            self.replica.is_none()
+        };
+        is_expendable && !self.deleted && !self.is_made()
+    }
+
     /// Whether its files may hold blocks that no older snapshot's files have.
     fn holds_blocks(&self) -> bool {
         self.keeps == SnapshotKind::Contents

@@ -275,7 +275,7 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     starts_max in Placement(10) {
         meaning: "The number of VMs that start at once on a node.",
-        details: "0 is unlimited.",
+        details: "A start ends when the guest begins to boot. 0 is unlimited.",
         allowed: Allowed::Range(0, 1_000),
         zero: Some("Unlimited"),
         title: "Concurrent starts",

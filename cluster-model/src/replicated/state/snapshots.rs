@@ -250,6 +250,11 @@ pub enum SnapshotChange {
         snapshot: SnapshotId,
         description: String,
     },
+    /// Reports that the storage will never create the missing files. Deletes the snapshots that can be given up.
+    Refused {
+        token: Token,
+        why: String,
+    },
 }
 
 impl SnapshotChange {
@@ -260,6 +265,7 @@ impl SnapshotChange {
             | SnapshotChange::Kept { .. }
             | SnapshotChange::Resumed { .. }
             | SnapshotChange::Merge(_)
+            | SnapshotChange::Refused { .. }
             | SnapshotChange::Reverted { .. } => true,
             SnapshotChange::Take { .. }
             | SnapshotChange::Delete { .. }

@@ -169,6 +169,9 @@ messages! {
     SnapshotDisksChanged(vm, snapshot)
         "disks of {vm} were grown or added after {snapshot} saved its memory; revert only the disks"
     SnapshotWhileResizing(vm) "{vm} has a pending disk resize; try again when the disk has grown"
+    SnapshotTooLarge(vm)
+        "a disk of {vm} is too large for snapshots, backups, clones and replicas; their limit is 64 TiB less 8 GiB"
+    SnapshotRefused(vm, why) "the storage refused a snapshot of {vm}: {why}"
     SnapshotTaken(name, vm) "snapshot {name} of {vm}"
     SnapshotNeededByRevert(vm, name) "{vm} has a pending revert to {name}; start it first, which finishes the revert: clusterctl vm start {vm}"
     SnapshotDeleted(name, vm_name) "snapshot {name} of {vm_name}"

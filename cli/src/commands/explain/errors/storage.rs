@@ -70,7 +70,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "The VM's memory is being saved for a snapshot.",
             "Below format level 3, disks with snapshots cannot change volumes.",
-            "The snapshot of a backup or clone was deleted, or a disk changed meanwhile.",
+            "The snapshot of a backup or clone was refused or deleted, or a disk changed meanwhile.",
         ],
         next_steps: &[
             "Check `clusterctl vm snapshot list NAME`. Wait for a pending snapshot, and repeat the command.",

@@ -323,6 +323,13 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             change: SnapshotChange::Resumed { token },
         },
+        Command::Snapshot {
+            vm,
+            change: SnapshotChange::Refused {
+                token,
+                why: "too large".into(),
+            },
+        },
         Command::Prepare {
             vm,
             step: crate::PreparationStep::Request,

@@ -31,6 +31,31 @@ fn made(world: &mut World, vm: VmId) {
     world.done(change(vm, SnapshotChange::Made { token, until }));
 }
 
+#[test]
+fn a_refusal_deletes_only_snapshots_that_nobody_relies_on() {
+    let mut world = World::new(2, 1_024);
+    let vm = world.running("db", 64, NodeId(1));
+    made(&mut world, vm);
+    let refuse = |world: &mut World| {
+        let (token, why) = (world.token(vm), "too large".to_owned());
+        world.done(change(vm, SnapshotChange::Refused { token, why }));
+        let left = world.vm(vm).snapshots.iter().filter(|it| !it.deleted);
+        Vec::from_iter(left.map(|it| it.name.to_string()))
+    };
+    taken(&mut world, vm, "has-files", SnapshotKind::Contents);
+    made(&mut world, vm);
+    taken(&mut world, vm, "pending", SnapshotKind::Contents);
+    assert_eq!(refuse(&mut world), ["has-files"]);
+
+    taken(&mut world, vm, "at-rest", SnapshotKind::Contents);
+    taken(&mut world, vm, "tracker", SnapshotKind::Changes);
+    let name = name("backup");
+    world.done(change(vm, SnapshotChange::TakeTemporary { name }));
+    world.lose(NodeId(1));
+    world.start(vm, NodeId(2));
+    assert_eq!(refuse(&mut world), ["has-files", "at-rest"]);
+}
+
 /// Reports the snapshots that the monitor should maintain as maintained.
 fn kept(world: &mut World, vm: VmId) -> Vec<SnapshotId> {
     let (token, snapshots) = (world.token(vm), world.vm(vm).kept_up());
@@ -378,4 +403,20 @@ fn migration_defers_snapshot_files() {
     assert!(world.vm(vm).kept_up().is_empty());
     made(&mut world, vm);
     assert_eq!(world.vm(vm).kept_up().len(), 1);
+}
+
+#[test]
+fn the_largest_disk_has_no_room_for_a_snapshot() {
+    for (size_bytes, fits) in [((64 << 40) - (8 << 30), true), (64 << 40, false)] {
+        let mut world = World::new(1, 1_024);
+        let vm = world.running("db", 64, NodeId(1));
+        made(&mut world, vm);
+        world.state.vms.get_mut(&vm).unwrap().disks[0].size_bytes = size_bytes;
+        let request = take(vm, "first", SnapshotKind::Contents);
+        if fits {
+            world.done(request);
+        } else {
+            assert!(world.refused(request).to_string().contains("too large"));
+        }
+    }
 }
