@@ -13,6 +13,7 @@ use super::{Listing, Repository, Result};
 use crate::{BackupError, Manifest, Retention};
 
 const AGES: &str = ".trash-ages";
+const RETENTION: &str = ".retention";
 /// The longest read, which holds the ages of more than 60,000 backups.
 const AGES_BYTES_MAX: u32 = 8 << 20;
 /// More than five numbers need.
@@ -71,7 +72,7 @@ impl Repository {
         retention: Retention,
         listing: &Listing,
     ) -> Result<()> {
-        let file = format!(".{schedule}.retention");
+        let file = format!(".{schedule}{RETENTION}");
         let rules = [
             retention.last,
             retention.daily,
@@ -217,7 +218,17 @@ impl Repository {
         for entry in entries {
             self.remove_manifest(&entry.name, &entry.file).await?;
         }
-        self.remove_deleted(vm).await
+        self.remove_deleted(vm).await?;
+        // The records of retentions end with the last backup.
+        let files = self.files().await?.sizes;
+        let (records, others): (Vec<_>, Vec<_>) =
+            files.keys().partition(|it| it.ends_with(RETENTION));
+        if others.iter().all(|it| *it == AGES) {
+            for file in records {
+                self.remove(file).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The age of each renamed manifest, in seconds.

@@ -52,6 +52,24 @@ async fn a_permanent_prune_spares_the_bases_of_the_trash() {
 }
 
 #[tokio::test]
+async fn the_record_of_a_retention_ends_with_the_last_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut repository = repository(directory.path()).with_trash(Some((7, 60)));
+    let first = small(&repository, 1, None).await;
+    let second = small(&repository, 2, None).await;
+    let listing = repository.list(None).await.unwrap();
+    let noted = repository.note_retention("nightly", Retention::default(), &listing);
+    noted.await.unwrap();
+    for backup in [first, second] {
+        assert!(directory.path().join(".nightly.retention").exists());
+        repository.delete(&backup.name).await.unwrap();
+        let trash = repository.trash().await.unwrap();
+        repository.purge("db", &trash).await.unwrap();
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
+
+#[tokio::test]
 async fn only_time_in_the_trash_counts() {
     let directory = tempfile::tempdir().unwrap();
     let mut repository = repository(directory.path());
