@@ -34,6 +34,8 @@ const ROUNDS_PER_MAINTENANCE: u32 = 5;
 const LEVELING: Duration = Duration::from_secs(2 * 3_600);
 /// An alert that has often recurred takes five minutes to end.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// A node keeps the directories of this many exited monitors.
+const MONITOR_LOGS: usize = 64;
 
 /// Fails if a guest loses a write, runs twice, stays down or restarts needlessly, or if something leaks.
 pub async fn run(duration: Duration, seed: u32) -> anyhow::Result<figures::Result> {
@@ -134,6 +136,7 @@ impl Run {
         ] {
             self.cluster().does(line).await?;
         }
+        self.wait_replicas().await?;
         let retention = format!(
             "-y replica set {} --keep 3 --keep-every 2m",
             REPLICATED.join(" ")
@@ -230,15 +233,20 @@ impl Run {
             };
             wait_until(&format!("a backup of g{number}"), verify).await?;
         }
+        self.wait_replicas().await?;
+        let names = REPLICATED.join(" ");
+        let switch = format!("-y replica switch {names}");
+        self.cluster().does(&switch).await?;
+        self.site.wait_writes().await.map(drop)
+    }
+
+    async fn wait_replicas(&self) -> anyhow::Result<()> {
         for name in REPLICATED {
             let peer = &self.site.peer;
             peer.replica_when(name, "a recent point", |it| it.state == "current")
                 .await?;
         }
-        let names = REPLICATED.join(" ");
-        let switch = format!("-y replica switch {names}");
-        self.cluster().does(&switch).await?;
-        self.site.wait_writes().await.map(drop)
+        Ok(())
     }
 
     /// Returns the names of the backups, oldest first. `vm` is empty, or a name and a space.
@@ -324,15 +332,14 @@ impl Run {
                     .map(|it| format!("{name} alert {}", it["text"])),
             );
             let files = storage::files_below(&cluster.local.nfs.folder).into_iter();
+            // This file identifies the repository for as long as the volume exists.
+            let files = files.filter(|file| !file.ends_with("/.repository.json"));
             found.extend(files.map(|file| format!("{name} vol-a has {file}")));
             for node in &cluster.local.nodes {
                 let at = format!("{name} {}", node.name);
                 let monitors = fs::read_dir(node.folder.join("vms")).into_iter().flatten();
-                found.extend(
-                    monitors
-                        .flatten()
-                        .map(|it| format!("{at} has {:?}", it.path())),
-                );
+                let surplus = monitors.flatten().skip(MONITOR_LOGS);
+                found.extend(surplus.map(|it| format!("{at} has {:?}", it.path())));
                 let mut programs = BTreeMap::<String, u32>::new();
                 for pid in processes_of(&node.folder) {
                     let program = fs::read_to_string(format!("/proc/{pid}/comm"));
