@@ -14,7 +14,9 @@ use crate::ids::Token;
 use crate::node::agent::{Act, Ended, FlowObservation};
 use crate::node::permit::{ClaimAck, Confirm};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::{HotplugStep, MergeChange, Migration, Snapshot, SnapshotChange};
+use crate::replicated::state::{
+    Disk, HotplugStep, MergeChange, Migration, Snapshot, SnapshotChange,
+};
 use crate::safeguards::Safeguard;
 
 /// The delay after a failed flow before the next decision for its VM, in ns. It doubles with each failure.
@@ -201,7 +203,9 @@ impl Flow {
             return self.fail(failure);
         };
         let (name, why) = (&vm.name, failure.why.clone());
-        if let Some(number) = vm.disks.iter().position(|disk| !disk.made) {
+        // Only the message says which file was refused.
+        let is_refused = |file: &Disk| !file.made && why.contains(&format!("`{}`", file.path));
+        if let Some(number) = vm.disks.iter().position(is_refused) {
             failure.why += &format!(
                 "; to replace the disk: clusterctl vm set {name} --remove-disk {number} --add-disk VOLUME:SIZE"
             );
@@ -212,7 +216,8 @@ impl Flow {
             self.fail(Failure::new(FailureKind::Storage, &why));
             let refused = SnapshotChange::Refused { token, why };
             return self.ops.push_back(propose_snapshot(vm.id, refused));
-        } else if let Some(snapshot) = vm.snapshots.iter().find(|it| !it.is_made())
+        } else if let Some(snapshot) =
+            (vm.snapshots.iter()).find(|it| it.files.iter().any(is_refused))
             && snapshot.replica.is_none()
         {
             let snapshot = &snapshot.name;
