@@ -23,6 +23,7 @@ mod op;
 mod preparation;
 mod program;
 mod proofs;
+mod refused_files;
 mod step;
 
 pub use step::{

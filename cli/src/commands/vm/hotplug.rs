@@ -30,7 +30,7 @@ pub(super) async fn wait(
     if !vm.hotplug_failure.is_empty() {
         let why = &vm.hotplug_failure;
         eprintln!(
-            "warning: cannot add the device while {name} runs: {why}\nTo withdraw it, remove it by its file name or MAC address: clusterctl vm set {name} --remove-disk FILE, or --remove-nic MAC"
+            "warning: cannot add the device while {name} runs: {why}\nThe next start tries it again. To withdraw it, remove it by its file name or MAC address: clusterctl vm set {name} --remove-disk FILE, or --remove-nic MAC"
         );
     }
     Ok(vm)

@@ -7,16 +7,13 @@
 //! A *claim* sets a fencing token on the VM's disk files, and is never repeated: an unanswered request may still reach
 //! the storage later. Its token is then *burnt*, and the agent asks the log for a new one.
 
-use super::op::{Op, propose_abort, propose_hotplug, propose_merge, propose_snapshot};
+use super::op::{Op, propose_abort, propose_hotplug, propose_merge};
 use super::{Answer, Failure, FailureKind, Flow, FlowContext, Next, READY_PATIENCE_NS};
-use crate::feature_levels::REFUSED_SNAPSHOTS;
 use crate::ids::Token;
 use crate::node::agent::{Act, Ended, FlowObservation};
 use crate::node::permit::{ClaimAck, Confirm};
 use crate::replicated::command::ReleaseReason;
-use crate::replicated::state::{
-    Disk, HotplugStep, MergeChange, Migration, Snapshot, SnapshotChange,
-};
+use crate::replicated::state::{HotplugStep, MergeChange, Migration};
 use crate::safeguards::Safeguard;
 
 /// The delay after a failed flow before the next decision for its VM, in ns. It doubles with each failure.
@@ -73,11 +70,6 @@ impl Flow {
             return;
         }
         match (op, answer) {
-            (Op::PrepareDisks { token, incoming }, Answer::Failed(failure))
-                if incoming.is_none() && failure.kind == FailureKind::RefusedForGood =>
-            {
-                self.files_refused(token, failure)
-            }
             (_, Answer::Failed(failure)) if self.must_hold_after(&failure) => {
                 self.stop_and_hold(failure, seen)
             }
@@ -191,41 +183,11 @@ impl Flow {
                 self.ops = [propose_abort(*migration, &failure.why)].into();
                 self.failure = Some(failure);
             }
-            _ => self.fail(failure),
+            _ => match op {
+                Op::PrepareDisks { token, .. } => self.files_failed(token, failure),
+                _ => self.fail(failure),
+            },
         }
-    }
-
-    /// Gives up snapshots whose files the storage will never create, because they would keep the VM from starting.
-    /// Otherwise the failure says what to remove.
-    fn files_refused(&mut self, token: Token, mut failure: Failure) {
-        let state = self.state.clone();
-        let Some(vm) = state.vms.get(&self.work.vm) else {
-            return self.fail(failure);
-        };
-        let (name, why) = (&vm.name, failure.why.clone());
-        // Only the message says which file was refused.
-        let is_refused = |file: &Disk| !file.made && why.contains(&format!("`{}`", file.path));
-        if let Some(number) = vm.disks.iter().position(is_refused) {
-            failure.why += &format!(
-                "; to replace the disk: clusterctl vm set {name} --remove-disk {number} --add-disk VOLUME:SIZE"
-            );
-        } else if state.level >= REFUSED_SNAPSHOTS
-            && vm.snapshots.iter().any(Snapshot::can_be_given_up)
-        {
-            // This kind lets a start continue on this node.
-            self.fail(Failure::new(FailureKind::Storage, &why));
-            let refused = SnapshotChange::Refused { token, why };
-            return self.ops.push_back(propose_snapshot(vm.id, refused));
-        } else if let Some(snapshot) =
-            (vm.snapshots.iter()).find(|it| it.files.iter().any(is_refused))
-            && snapshot.replica.is_none()
-        {
-            let snapshot = &snapshot.name;
-            failure.why += &format!(
-                "; to do without the snapshot: clusterctl vm snapshot delete {name} {snapshot}"
-            );
-        }
-        self.fail(failure);
     }
 
     /// Fails the current action. A monitor that is still starting is awaited and then terminated.

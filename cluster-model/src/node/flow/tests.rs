@@ -3,6 +3,7 @@
 mod foreign_claims;
 mod migration;
 mod preparation;
+mod refused_files;
 mod stops;
 
 use super::*;

@@ -84,9 +84,11 @@ impl ClusterState {
                 self.snapshots_kept(entry, vm, *token, snapshots)
             }
             SnapshotChange::Reverted { token } => self.reverted(entry, vm, *token),
-            SnapshotChange::Refused { token, why } => {
-                self.snapshots_refused(entry, vm, *token, why)
-            }
+            SnapshotChange::Refused {
+                token,
+                snapshot,
+                why,
+            } => self.snapshot_refused(entry, vm, *token, *snapshot, why),
         }
     }
 
@@ -291,18 +293,19 @@ impl ClusterState {
         Ok(Outcome::Nothing)
     }
 
-    fn snapshots_refused(
+    fn snapshot_refused(
         &mut self,
         entry: &mut Entry<'_>,
         vm: VmId,
         token: Token,
+        id: SnapshotId,
         why: &str,
     ) -> Applied {
         let known = self.under(vm, token)?;
-        if known.snapshots.iter().any(Snapshot::can_be_given_up) {
+        if known.snapshot(id).is_some_and(Snapshot::can_be_given_up) {
             let why = clip(why.to_owned(), REASON_BYTES_MAX);
             let detail = text!(SnapshotRefused, vm = known.name, why);
-            self.drop_snapshots(entry.at_ms, vm, Snapshot::can_be_given_up);
+            self.drop_snapshots(entry.at_ms, vm, |it| it.id == id);
             let (objects, kind) = (vec![Object::Vm(vm)], "vm.snapshot-failed");
             self.note(entry, Severity::Warn, objects, kind, detail, None);
         }

@@ -82,7 +82,7 @@ levels! {
         Reverted { token } = SNAPSHOTS,
         Merge(change) = SNAPSHOT_MERGES,
         Describe { snapshot, description } = TEMPLATES,
-        Refused { token, why } = REFUSED_SNAPSHOTS,
+        Refused { token, snapshot, why } = REFUSED_SNAPSHOTS,
     }
     enum HotplugStep {
         Prepare = HOTPLUG,

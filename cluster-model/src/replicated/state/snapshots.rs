@@ -250,9 +250,10 @@ pub enum SnapshotChange {
         snapshot: SnapshotId,
         description: String,
     },
-    /// Reports that the storage will never create the missing files. Deletes the snapshots that can be given up.
+    /// Reports that the storage does not create a snapshot's file. Deletes the snapshot if it can be given up.
     Refused {
         token: Token,
+        snapshot: SnapshotId,
         why: String,
     },
 }

@@ -327,6 +327,7 @@ pub(crate) fn every_command(node: NodeId, vm: VmId, migration: MigrationId) -> V
             vm,
             change: SnapshotChange::Refused {
                 token,
+                snapshot,
                 why: "too large".into(),
             },
         },

@@ -37,8 +37,17 @@ fn a_refusal_deletes_only_snapshots_that_nobody_relies_on() {
     let vm = world.running("db", 64, NodeId(1));
     made(&mut world, vm);
     let refuse = |world: &mut World| {
-        let (token, why) = (world.token(vm), "too large".to_owned());
-        world.done(change(vm, SnapshotChange::Refused { token, why }));
+        for snapshot in Vec::from_iter(world.vm(vm).snapshots.iter().map(|it| it.id)) {
+            let (token, why) = (world.token(vm), "too large".to_owned());
+            world.done(change(
+                vm,
+                SnapshotChange::Refused {
+                    token,
+                    snapshot,
+                    why,
+                },
+            ));
+        }
         let left = world.vm(vm).snapshots.iter().filter(|it| !it.deleted);
         Vec::from_iter(left.map(|it| it.name.to_string()))
     };
