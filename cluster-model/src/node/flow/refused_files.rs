@@ -35,13 +35,13 @@ impl Flow {
             }
             if snapshot.replica.is_none() || snapshot.point().is_some() {
                 let snapshot = &snapshot.name;
-                failure.why += &format!(
-                    "; to do without the snapshot: clusterctl vm snapshot delete {name} {snapshot}"
+                failure.why = format!(
+                    "{why}; to do without the snapshot: clusterctl vm snapshot delete {name} {snapshot}"
                 );
             }
         } else if is_permanent && let Some(number) = vm.disks.iter().position(has_failed) {
-            failure.why += &format!(
-                "; to replace the disk: clusterctl vm set {name} --remove-disk {number} --add-disk VOLUME:SIZE"
+            failure.why = format!(
+                "{why}; to replace the disk: clusterctl vm set {name} --remove-disk {number} --add-disk VOLUME:SIZE"
             );
         }
         self.fail(failure);
