@@ -14,7 +14,9 @@ use crate::feature_levels::REDIRECTS;
 use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::Why;
-use crate::replicated::state::{ClusterState, Liveness, MaintenanceState, NodeRole, Vm, Volume};
+use crate::replicated::state::{
+    ClusterState, Liveness, MaintenanceState, NodeRole, Vm, Volume, VolumeKind,
+};
 use crate::scheduling::fleet::{NodeLoad, Observed};
 use crate::scheduling::health::volumes_of;
 use crate::scheduling::ladder::Ladder;
@@ -24,6 +26,9 @@ pub use crate::scheduling::ladder::REDIRECTED_MS;
 /// The time that a path must be down, while another node's is up, before it is redirected. Nodes lose and regain a slow
 /// or stalled server at different moments, and redirecting then would break connections that are only waiting.
 pub const ALONE_MS: u64 = 2_500;
+/// The same for Ceph. A probe asks a monitor and then an OSD, so after the loss of a host with both, one node's probes can
+/// take more than twice as long to fail as another's.
+const CEPH_ALONE_MS: u64 = 6_000;
 /// The time that a direct path must be stable before its node returns to it.
 pub const BACK_MS: u64 = 10_000;
 /// The cap on [`BACK_MS`], which doubles after each relapse.
@@ -149,7 +154,11 @@ impl Redirects {
             return None;
         };
         let cut_ms = *self.cut_ms.entry(way).or_insert(steady_ms);
-        let is_early = present.is_none() && steady_ms.saturating_sub(cut_ms) < ALONE_MS;
+        let alone_ms = match volume.kind() {
+            VolumeKind::Rbd => CEPH_ALONE_MS,
+            _ => ALONE_MS,
+        };
+        let is_early = present.is_none() && steady_ms.saturating_sub(cut_ms) < alone_ms;
         if present == Some(best) || is_early {
             return None;
         }

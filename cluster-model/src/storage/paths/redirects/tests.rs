@@ -51,6 +51,25 @@ fn through(world: &World, node: NodeId) -> Option<NodeId> {
 }
 
 #[test]
+fn nodes_that_notice_a_stall_of_ceph_seconds_apart_are_not_redirected() {
+    let mut world = World::new(3, 1_024);
+    world.running("a", 64, LOST);
+    let volume = world.volume();
+    world.state.volumes.get_mut(&volume).unwrap().url = "rbd:vms".into();
+    let mut redirects = Redirects::default();
+    for (down_on, at_ms) in [
+        (&[1][..], 0),
+        (&[1], 5_000),
+        (&[1, 2, 3], 6_000),
+        (&[1], 7_000),
+    ] {
+        assert_eq!(look(&mut world, &mut redirects, down_on, at_ms), []);
+    }
+    look(&mut world, &mut redirects, &[1], 7_000 + CEPH_ALONE_MS);
+    assert_eq!(through(&world, LOST), Some(NodeId(2)));
+}
+
+#[test]
 fn failed_path_is_redirected_until_stable() {
     let mut world = World::new(3, 1_024);
     world.running("a", 64, LOST);
