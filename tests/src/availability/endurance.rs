@@ -214,7 +214,8 @@ impl Run {
         }
         let events = self.cluster().events().await?;
         for event in events.iter().filter(|it| it.index > self.counted_index) {
-            let is_balancing = event.kind == "migration.queued" && event.detail.contains("balanc");
+            let is_balancing =
+                event.kind == "migration.queued" && event.actor.ends_with("/balance");
             let kind = if is_balancing { "balance" } else { &event.kind };
             *self.events.entry(kind.into()).or_default() += 1;
         }
