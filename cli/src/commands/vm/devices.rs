@@ -307,11 +307,16 @@ pub(super) async fn require_level_4_options(
     Ok(())
 }
 
-/// Whether the end of a disk's value cannot belong to the path of its image.
+/// Whether the end of a disk's value belongs to neither its size nor a file name.
 fn is_unknown_option(text: &str, end: &str) -> bool {
-    text.splitn(3, ':').nth(2).is_none_or(|image| {
-        end.contains('=') && !image.contains('/') && !std::path::Path::new(image).exists()
-    })
+    let mut parts = text.splitn(3, ':').skip(1);
+    match (parts.next(), parts.next()) {
+        (Some("existing"), _) => false,
+        (_, None) => end.starts_with(char::is_alphabetic),
+        (_, Some(image)) => {
+            end.contains('=') && !image.contains('/') && !std::path::Path::new(image).exists()
+        }
+    }
 }
 
 pub(super) fn disk(text: &str) -> Result<Disk, ValueError> {
@@ -447,6 +452,9 @@ mod tests {
             assert!(error.contains("the options bus"), "{text}: {error}");
         }
         assert!(disk("a:1G:/images/a,b=c.raw").is_ok());
+        assert!(disk("a:existing:a,b=c.raw").is_ok());
+        let error = disk("a:1,5GiB").unwrap_err().to_string();
+        assert!(error.contains("is not a size"), "{error}");
     }
 
     #[test]
