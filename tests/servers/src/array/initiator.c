@@ -113,18 +113,41 @@ static bool transfer(int stream, bool sends, void *data, size_t bytes) {
     return true;
 }
 
+struct command {
+    struct request request;
+    void *data;
+    struct reply reply;
+};
+
+static void exchange(int stream, struct command *it) {
+    bool is_answered = !TEMP_FAILURE_RETRY(connect(stream, (struct sockaddr *)&target, sizeof target)) &&
+                       transfer(stream, true, &it->request, sizeof it->request) &&
+                       transfer(stream, true, it->data, it->request.sent_bytes) &&
+                       transfer(stream, false, &it->reply, sizeof it->reply) &&
+                       (it->reply.status != GOOD || transfer(stream, false, it->data, it->request.received_bytes));
+    close(stream);
+    if (!is_answered) it->reply = (struct reply){.status = TIMED_OUT};
+}
+
+/* A real device needs no descriptor per command, so this thread takes an empty table of its own. */
+static void *exchange_without_descriptors(void *command) {
+    if (close_range(0, ~0U, CLOSE_RANGE_UNSHARE)) err(1, "mock array: cannot free a descriptor");
+    exchange(socket(AF_UNIX, SOCK_STREAM, 0), command);
+    return NULL;
+}
+
 static struct reply execute(int node, struct request request, void *data) {
     struct stat status;
-    struct reply reply;
+    pthread_t thread;
     if (fstat(node, &status) || !is_node(status.st_mode)) errx(1, "mock array: descriptor %d is not a device", node);
     request.minor = status.st_ino;
+    struct command command = {request, data};
     int stream = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    bool is_answered = !TEMP_FAILURE_RETRY(connect(stream, (struct sockaddr *)&target, sizeof target)) &&
-                       transfer(stream, true, &request, sizeof request) &&
-                       transfer(stream, true, data, request.sent_bytes) && transfer(stream, false, &reply, sizeof reply) &&
-                       (reply.status != GOOD || transfer(stream, false, data, request.received_bytes));
-    close(stream);
-    return is_answered ? reply : (struct reply){.status = TIMED_OUT};
+    if (stream >= 0)
+        exchange(stream, &command);
+    else if (pthread_create(&thread, NULL, exchange_without_descriptors, &command) || pthread_join(thread, NULL))
+        errx(1, "mock array: cannot start a thread");
+    return command.reply;
 }
 
 /* Returns the result of the system call. It never times out, like multipath with queue_if_no_path. */
@@ -167,6 +190,9 @@ struct job {
     struct iocb block;
 };
 
+/* Holds back an event until its eventfd is signaled, because the broker may close that as soon as it has the event. */
+static pthread_mutex_t reporting = PTHREAD_MUTEX_INITIALIZER;
+
 static void *run_job(void *argument) {
     struct job *job = argument;
     struct iocb *it = &job->block;
@@ -176,10 +202,10 @@ static void *run_job(void *argument) {
         event.res = block_io(it->aio_fildes, writes ? WRITE_16 : READ_16, (void *)it->aio_buf, it->aio_offset, it->aio_nbytes);
     else if ((event.res = syscall(writes ? SYS_pwrite64 : SYS_pread64, it->aio_fildes, it->aio_buf, it->aio_nbytes, it->aio_offset)) < 0)
         event.res = -errno;
-    /* The broker may close its eventfd as soon as it has the event. */
-    int done = fcntl(it->aio_resfd, F_DUPFD_CLOEXEC, 0);
-    if (write(job->context[1], &event, sizeof event) < 0 || eventfd_write(done, 1)) err(1, "mock array: cannot report an event");
-    close(done);
+    pthread_mutex_lock(&reporting);
+    if (write(job->context[1], &event, sizeof event) < 0 || eventfd_write(it->aio_resfd, 1))
+        err(1, "mock array: cannot report an event");
+    pthread_mutex_unlock(&reporting);
     free(job);
     return NULL;
 }
@@ -205,7 +231,9 @@ static long emulate(int call, long first, long second, long third, long fourth) 
     }
     case SYS_io_submit: return submit(context, (struct iocb **)third);
     case SYS_io_getevents: {
+        pthread_mutex_lock(&reporting);
         ssize_t bytes = read(context[0], (void *)fourth, third * sizeof(struct io_event));
+        pthread_mutex_unlock(&reporting);
         return bytes < 0 ? 0 : bytes / sizeof(struct io_event);
     }
     case SYS_io_destroy:
