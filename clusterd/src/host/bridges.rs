@@ -1,6 +1,8 @@
 //! Tells the log which of the bridges that VMs use are missing on this host, so that no such VM is placed here.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +14,8 @@ use super::port_security;
 use crate::config::Config;
 use crate::log::Log;
 
+/// /sys would show the network namespace of the process that mounted it.
+const INTERFACES: &str = "/proc/self/net/dev";
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
 /// The number of intervals between probes of nftables, until one succeeds.
@@ -19,25 +23,35 @@ const PROBE_INTERVALS: usize = 10;
 /// The log's limit.
 pub(super) const REPORTED_MAX: usize = 256;
 
-/// The names among these for which this host has no interface.
+/// The names among these for which this host is known to have no interface.
 pub fn missing<'n>(
     config: &Config,
     names: impl IntoIterator<Item = &'n str>,
 ) -> impl Iterator<Item = &'n str> {
-    // /sys would show the network namespace of the process that mounted it.
-    let table = std::cell::LazyCell::new(|| {
-        std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default()
-    });
-    names.into_iter().filter(move |name| {
-        let here = config.bridges.get(*name).map_or(*name, String::as_str);
-        if let Some(socket) = proto::nat::socket(here) {
-            return !socket.exists();
-        }
-        !table
-            .lines()
-            .filter_map(|line| line.trim().split_once(':'))
-            .any(|(known, _)| known == here)
-    })
+    missing_in(Path::new(INTERFACES), config, names)
+        .into_iter()
+        .flatten()
+}
+
+/// Returns `None` if the table of interfaces cannot be read, as when the daemon is short of descriptors.
+fn missing_in<'n>(
+    table: &Path,
+    config: &Config,
+    names: impl IntoIterator<Item = &'n str>,
+) -> Option<Vec<&'n str>> {
+    let table = LazyCell::new(|| std::fs::read_to_string(table).ok());
+    let mut missing = Vec::new();
+    for name in names {
+        let here = config.bridges.get(name).map_or(name, String::as_str);
+        let exists = match proto::nat::socket(here) {
+            Some(socket) => socket.exists(),
+            None => (table.as_ref()?.lines())
+                .filter_map(|line| line.trim().split_once(':'))
+                .any(|(known, _)| known == here),
+        };
+        missing.extend((!exists).then_some(name));
+    }
+    Some(missing)
 }
 
 /// Keeps the log's record current until the task is dropped.
@@ -84,7 +98,9 @@ fn change(
         .get(&me)
         .filter(|node| state.level >= SCHEDULER && node.role != NodeRole::Witness)?;
     let used = used(state, me);
-    let now: BTreeSet<String> = missing(config, used.iter().map(String::as_str))
+    let names = used.iter().map(String::as_str);
+    let now: BTreeSet<String> = missing_in(Path::new(INTERFACES), config, names)?
+        .into_iter()
         .chain(lacks_filter.then_some(PortSecurity::FILTERED_BRIDGES))
         .take(REPORTED_MAX)
         .map(String::from)
@@ -98,6 +114,17 @@ fn change(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_table_proves_no_bridge_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = crate::config::tests::load(directory.path(), "", &["--name", "a"]).unwrap();
+        let table = directory.path().join("dev");
+        assert_eq!(missing_in(&table, &config, ["br0", "br1"]), None);
+        std::fs::write(&table, "Inter-|\n  br0: 0 0\n").unwrap();
+        let missing = missing_in(&table, &config, ["br0", "br1"]);
+        assert_eq!(missing, Some(vec!["br1"]));
+    }
 
     #[test]
     fn missing_nftables_is_reported_once_and_then_withdrawn() {

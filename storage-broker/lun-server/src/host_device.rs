@@ -265,7 +265,9 @@ fn open_path(name: &str) -> io::Result<ScsiPath> {
 
 impl Array for OpenDevice {
     fn registrations(&self) -> io::Result<Option<Registrations>> {
-        if !self.is_writable || scsi_paths(&self.metadata).is_empty() {
+        // A SCSI disk seems to have no paths while sysfs cannot be read, as in a process that is short of descriptors.
+        let is_scsi = self.wwid.is_some() || !scsi_paths(&self.metadata).is_empty();
+        if !self.is_writable || !is_scsi {
             return Ok(None);
         }
         let read = self.on_any_path(|path| {

@@ -219,6 +219,25 @@ async fn host_whose_lun_writes_are_refused_is_redirected() -> anyhow::Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_without_free_descriptors_keeps_its_lun() -> anyhow::Result<()> {
+    /// The broker reads the LUN's keys every ten seconds.
+    const SHORTAGE: Duration = Duration::from_secs(25);
+    let mut setup = Setup::nodes(2);
+    let _array = start_array(&mut setup)?;
+    let cluster = on_array(setup).await?;
+    keeps_running(&cluster).await?;
+    let pid = format!("--pid={}", broker(&cluster, None).await?);
+    run("prlimit", &[Path::new(&pid), Path::new("--nofile=8:")])?;
+    let began = std::time::Instant::now();
+    while began.elapsed() < SHORTAGE {
+        keeps_running(&cluster).await?;
+    }
+    let log = std::fs::read_to_string(cluster.local.nodes[0].folder.join("broker.log"))?;
+    ensure!(!log.contains("cannot join"), "{log}");
+    cluster.no_loss("db")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn host_whose_write_settles_after_an_outage_is_not_redirected() -> anyhow::Result<()> {
     let mut setup = Setup::new(2, Leases::Standard);
     let array = start_array(&mut setup)?;
