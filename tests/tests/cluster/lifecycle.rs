@@ -78,6 +78,9 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
         cluster.create(&light(name)).await?;
     }
     let node = cluster.vm("vm-a").await?.node;
+    cluster.does(&format!("cordon {node}")).await?;
+    let said = cluster.does(&format!("uncordon {node} --failback")).await?;
+    ensure!(said.contains("no VM needs to return"), "{said}");
     let mut api = cluster.api().await?;
     let plan = api
         .api

@@ -424,6 +424,8 @@ pub async fn uncordon(c: &Context, mut args: UncordonArgs) -> Result<ExitCode, C
                     "the VMs return a few at a time, highest priority first; watch: clusterctl why node/{}",
                     args.node
                 ))?;
+            } else if args.failback {
+                output::text(format!("no VM needs to return to {}", args.node))?;
             }
         }
     }
