@@ -33,7 +33,8 @@ async fn cloud_init_installs_the_ssh_key() -> anyhow::Result<()> {
     }
     let cluster = booting(&["--firmware", "bios", "--user", "ada", "--ssh-key", KEY]).await?;
     let mut terminal = cluster.terminal("cloud").await?;
-    for words in [BEGINS, "/home/ada/.ssh/authorized_keys", "ada@home"] {
+    let keys = "/home/ada/.ssh/authorized_keys";
+    for words in [BEGINS, AFTER_NETWORK, keys, "ada@home"] {
         terminal.wait_for(words).await?;
     }
     Ok(())
@@ -54,6 +55,7 @@ async fn user_data_applies_and_login_survives_migration() -> anyhow::Result<()> 
     let cluster = booting(&["--firmware", "uefi", "--user-data", &path]).await?;
     let mut terminal = cluster.terminal("cloud").await?;
     terminal.wait_for(BEGINS).await?;
+    terminal.wait_for(AFTER_NETWORK).await?;
     let dialogue = [(FINISHED, ""), ("login: ", "ada"), ("Password: ", "engine")];
     for (asked, answer) in dialogue {
         terminal.wait_for(asked).await?;

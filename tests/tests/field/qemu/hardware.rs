@@ -153,7 +153,12 @@ async fn under_kvm_a_guest_with_256_vcpus_migrates() -> anyhow::Result<()> {
     if !tests::kvm_or_skip("256_vcpus") {
         return Ok(());
     }
-    let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
+    // Each vCPU adds to QEMU's overhead.
+    let setup = Setup {
+        memory_mib: 4_096,
+        ..Setup::nodes(2)
+    };
+    let mut cluster = TestCluster::start(setup).await?;
     for node in ["n1", "n2"] {
         install_qemu(&mut cluster, node, ("qemu-system-x86_64", "kvm"), "(kvm)").await?;
     }
