@@ -343,6 +343,9 @@ pub const REPLICAS: u32 = 5;
 /// A snapshot whose files are too large for their volume is refused or deleted.
 pub(crate) const REFUSED_SNAPSHOTS: u32 = 5;
 
+/// A storage migration takes the volume of a backup schedule only if it has no other choice.
+pub(crate) const BACKUP_VOLUMES_LAST: u32 = 5;
+
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,

@@ -20,7 +20,7 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 
-use crate::feature_levels::SNAPSHOT_MERGES;
+use crate::feature_levels::{BACKUP_VOLUMES_LAST, SNAPSHOT_MERGES};
 use crate::ids::{MigrationId, NodeId, Token, VmId};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::rules::snapshots::snapshot_file;
@@ -51,7 +51,10 @@ impl ClusterState {
         let there = there.filter(|volume| volume.reaches(node) && !volume.is_device());
         there.min_by_key(|volume| {
             let other_kind = own.is_none_or(|own| own.scheme() != volume.scheme());
+            let mut schedules = self.operations.schedules.values();
+            let holds_backups = schedules.any(|it| it.spec.volume == volume.id);
             (
+                holds_backups && self.level >= BACKUP_VOLUMES_LAST,
                 other_kind,
                 volume.fence,
                 Reverse(volume.size_bytes),

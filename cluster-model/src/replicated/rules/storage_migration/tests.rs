@@ -8,8 +8,10 @@ use crate::node::agent::{
     Act, Arrival, MonitorMigration, MonitorPhase, MonitorView, NodeView, Side, decide,
 };
 use crate::replicated::command::Command;
+use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
+use crate::replicated::state::operations::{Retention, ScheduleSpec};
 use crate::replicated::state::{
     Desired, DiskSpec, FenceClass, Leftover, MigrationCause, MigrationOptions, MigrationState,
 };
@@ -238,6 +240,36 @@ fn disks_go_to_named_or_most_similar_volume() {
     let small = volume(&world, "local-2");
     assert_eq!(on(&named("local-2")), [small, small]);
     assert_eq!(on(&named("shared")), [shared, shared]);
+}
+
+#[test]
+fn disks_avoid_the_volume_of_a_backup_schedule() {
+    let mut world = world();
+    let vm = running(&mut world);
+    add_volume(&mut world, "backups", 1 << 41, D);
+    let schedule = OperationCommand::SetSchedule {
+        name: name("nightly"),
+        spec: Some(ScheduleSpec {
+            vms: BTreeSet::from([vm]),
+            tags: BTreeSet::new(),
+            volume: volume(&world, "backups"),
+            every_s: 86_400,
+            offset_s: 0,
+            retention: Retention {
+                last: 1,
+                ..Retention::default()
+            },
+            verify_every_s: 0,
+            options: Default::default(),
+        }),
+    };
+    world.done(Command::Operation(Box::new(schedule)));
+    for (level, chosen) in [(5, "local-2"), (4, "backups")] {
+        world.state.level = level;
+        let (node, storage) = (&world.state.nodes[&D], StorageMove::default());
+        let along = (world.state).along(world.vm(vm), node, Some(&storage), MigrationId(7));
+        assert_eq!(along.disks[0].volume, volume(&world, chosen));
+    }
 }
 
 #[test]
