@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use proto::admin::{NodeListRequest, VmListRequest, VmState, VmView};
+use proto::admin::{Check, NodeListRequest, VmListRequest, VmState, VmView, WhyRequest};
 
 use crate::client::{CliError, Connection};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A VM that has no node after this time is worth a warning.
+const PLACEMENT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) async fn list(connection: &mut Connection, name: &str) -> Result<Vec<VmView>, CliError> {
     proto::pages::all(async |page| {
@@ -50,10 +52,19 @@ pub async fn wait_for(
     let is_stuck = |vm: &VmView| {
         state == VmState::Running && (!vm.held.is_empty() || vm.state() == VmState::Paused)
     };
-    let vm = watch(connection, name, timeout, |vm| {
-        vm.state() == state || is_stuck(vm)
+    let is_over = |vm: &VmView| vm.state() == state || is_stuck(vm);
+    let began = Instant::now();
+    let mut vm = watch(connection, name, timeout, |vm| {
+        is_over(vm) || vm.state() == VmState::Waiting && began.elapsed() > PLACEMENT_TIME
     })
     .await?;
+    if !is_over(&vm) && vm.state() == VmState::Waiting {
+        if let Some(reasons) = refusals(connection, name).await {
+            eprintln!("warning: {name} waits, because no node can run it now:{reasons}");
+        }
+        let remaining = timeout.saturating_sub(began.elapsed());
+        vm = watch(connection, name, remaining, is_over).await?;
+    }
     let (code, message) = match vm.state() {
         now if now == state => return Ok(vm),
         VmState::Paused if is_stuck(&vm) => (
@@ -73,6 +84,17 @@ pub async fn wait_for(
         code: code.into(),
         message,
     })
+}
+
+/// Returns each node's reason on a line of its own, if all refuse the VM.
+async fn refusals(connection: &mut Connection, name: &str) -> Option<String> {
+    let request = WhyRequest {
+        object: format!("vm/{name}"),
+        not_on: String::new(),
+    };
+    let nodes = connection.api.why(request).await.ok()?.into_inner();
+    let line = |node: Check| (!node.passed).then(|| format!("\n  {}: {}", node.name, node.detail));
+    nodes.considered.into_iter().map(line).collect()
 }
 
 /// Polls the VM until `condition` holds or the timeout expires, and returns its last view.
