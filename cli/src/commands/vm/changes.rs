@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use proto::admin::vm_spec::Boot;
 use proto::admin::{VmSpec, VmView};
 use serde::Serialize;
 use serde_json::Value;
@@ -181,7 +182,12 @@ pub(crate) fn describe(vm: &VmView, changes: &[Change], is_plan: bool) -> String
         words.push_str("\nThe removal finishes when the guest releases the device, or at the next start; see: clusterctl vm show");
     }
     if !vm.node.is_empty() && changes.iter().any(|change| change.at_next_start) {
-        words.push_str("\nTo apply pending changes, run `vm reboot`, or `vm stop` and `vm start`. A reboot inside the guest, a migration or a failover does not apply them.");
+        let boot = vm.spec.as_ref().and_then(|it| it.boot.as_ref());
+        let can_reboot = matches!(boot, Some(Boot::Disk(_)));
+        let reboot = if can_reboot { "`vm reboot`, or " } else { "" };
+        words += &format!(
+            "\nTo apply pending changes, run {reboot}`vm stop` and `vm start`. A reboot inside the guest, a migration or a failover does not apply them."
+        );
     }
     words
 }
@@ -227,6 +233,21 @@ mod tests {
             spec: Some(spec),
             ..VmView::default()
         }
+    }
+
+    #[test]
+    fn a_reboot_is_advised_only_for_a_vm_that_can_reboot() {
+        let change = [Change {
+            what: "memory_mib".into(),
+            from: Some("64".into()),
+            to: Some("128".into()),
+            at_next_start: true,
+        }];
+        let mut vm = vm(&[]);
+        vm.node = "n1".into();
+        assert!(describe(&vm, &change, false).contains("run `vm stop` and"));
+        vm.spec.as_mut().unwrap().boot = Some(Boot::Disk(Default::default()));
+        assert!(describe(&vm, &change, false).contains("run `vm reboot`, or"));
     }
 
     #[test]

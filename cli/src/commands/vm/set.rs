@@ -154,7 +154,7 @@ fn device_value<T>(
 /// Finds a device's index in `wanted`, given its name or its number in `shown`. `name` returns a device's volume or
 /// network, and its name there.
 fn device_index<T>(
-    text: &str,
+    (kind, text): (&str, &str),
     (shown, wanted): (&[T], &[T]),
     name: impl Fn(&T) -> (&str, &str),
 ) -> Result<usize, CliError> {
@@ -169,7 +169,7 @@ fn device_index<T>(
         )));
     }
     let found = wanted.iter().position(is_selected);
-    found.ok_or_else(|| CliError::Local(format!("the VM has no disk or interface `{text}`, or its removal is already pending. A pending addition has no number: use its file name or MAC address. See: clusterctl vm show")))
+    found.ok_or_else(|| CliError::Local(format!("the VM has no {kind} `{text}`, or its removal is already pending. A pending addition has no number: use its file name or MAC address. See: clusterctl vm show")))
 }
 
 /// The stored spelling of a NIC's address, if the text is any spelling of it.
@@ -237,23 +237,31 @@ impl SetArgs {
             Profile::of(qemu_config(spec).map(|pc| pc.os()).unwrap_or_default()).devices;
         let VmSpec { disks, nics, .. } = spec;
         for (text, bus) in &self.disk_bus {
-            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(("disk", text), (&now.disks, disks), |disk| {
+                (&disk.volume, &disk.path)
+            })?;
             disks[at].set_bus(*bus);
         }
         for (text, serial) in &self.disk_serial {
-            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(("disk", text), (&now.disks, disks), |disk| {
+                (&disk.volume, &disk.path)
+            })?;
             disks[at].serial = Some(serial.clone());
         }
         for (text, read_only) in &self.disk_read_only {
-            let at = device_index(text, (&now.disks, disks), |disk| (&disk.volume, &disk.path))?;
+            let at = device_index(("disk", text), (&now.disks, disks), |disk| {
+                (&disk.volume, &disk.path)
+            })?;
             disks[at].read_only = Some(*read_only);
         }
         for (text, is_down) in &self.nic_link {
-            let at = device_index(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
+            let at = device_index(("interface", text), (&now.nics, nics), |nic| {
+                (&nic.bridge, &nic.mac)
+            })?;
             nics[at].link_down = Some(*is_down);
         }
         for edit in &self.disk_limit {
-            let at = device_index(&edit.device, (&now.disks, disks), |disk| {
+            let at = device_index(("disk", &edit.device), (&now.disks, disks), |disk| {
                 (&disk.volume, &disk.path)
             })?;
             let limits = disks[at].limits.get_or_insert_default();
@@ -261,12 +269,14 @@ impl SetArgs {
         }
         for edit in &self.edit_nic {
             let text = &stored_mac(&edit.device, nics);
-            let at = device_index(text, (&now.nics, nics), |nic| (&nic.bridge, &nic.mac))?;
+            let at = device_index(("interface", text), (&now.nics, nics), |nic| {
+                (&nic.bridge, &nic.mac)
+            })?;
             edit.apply_to_nic(&mut nics[at]).map_err(CliError::local)?;
         }
         for text in &self.remove_disk {
             if disks
-                .remove(device_index(text, (&now.disks, disks), |disk| {
+                .remove(device_index(("disk", text), (&now.disks, disks), |disk| {
                     (&disk.volume, &disk.path)
                 })?)
                 .bus()
@@ -286,9 +296,11 @@ impl SetArgs {
         }
         for text in &self.remove_nic {
             let text = &stored_mac(text, nics);
-            nics.remove(device_index(text, (&now.nics, nics), |nic| {
-                (&nic.bridge, &nic.mac)
-            })?);
+            nics.remove(device_index(
+                ("interface", text),
+                (&now.nics, nics),
+                |nic| (&nic.bridge, &nic.mac),
+            )?);
         }
         disks.extend(self.add_disk.iter().map(|disk| disk.to_spec(bus)));
         nics.extend(self.add_nic.iter().map(|nic| nic.to_spec(model)));
