@@ -147,7 +147,7 @@ impl Monitors {
             return self.watch_blocked(folder, pid);
         }
         let client = client(&folder);
-        let is_alive = || process::belongs(pid, &folder);
+        let is_alive = || !process::is_gone(pid, &folder);
         let status = first_status(&client, is_alive, Worker::Process(pid), FOUND_TIMEOUT);
         let timed_out = |_| {
             Err(NoStatus::TimedOut {

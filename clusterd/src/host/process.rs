@@ -15,6 +15,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use super::shortage;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The flag in `/proc/PID/stat` of a thread that has begun to exit.
 const PF_EXITING: u64 = 4;
@@ -83,15 +85,23 @@ fn names(command_line: &[u8], folder: &Path) -> bool {
 
 /// Every process that belongs to `folder`.
 pub fn of_folder(folder: &Path) -> Vec<u32> {
-    let own = std::process::id();
-    let Ok(entries) = std::fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    entries
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|&pid| pid != own && belongs(pid, folder))
-        .collect()
+    let found = command_lines(folder).unwrap_or_default();
+    found.into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// Every process that belongs to `folder`, with its command line. Fails instead of omitting one during a shortage.
+pub(super) fn command_lines(folder: &Path) -> std::io::Result<Vec<(u32, Vec<u8>)>> {
+    let mut found = Vec::new();
+    let entries = std::fs::read_dir("/proc")?.flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    for pid in pids.filter(|pid: &u32| *pid != std::process::id()) {
+        match command_line(pid) {
+            Ok(line) if names(&line, folder) => found.push((pid, line)),
+            Err(error) if shortage::caused(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(found)
 }
 
 /// The name of a process's marker. The start time tells it from a later process with the same PID.
@@ -122,15 +132,15 @@ fn exiting_process(file: &Path) -> Option<u32> {
 
 /// Every process that belongs to a subdirectory of `parent`, with that directory. Reads `/proc` only once.
 pub(super) fn of_subfolders(parent: &Path) -> Vec<(u32, PathBuf)> {
-    let with_folder = |pid: u32| {
-        let line = command_line(pid).ok()?;
+    let with_folder = |(pid, line): (u32, Vec<u8>)| {
         line.split(|byte| *byte == 0).find_map(|argument| {
             let below = Path::new(OsStr::from_bytes(argument)).strip_prefix(parent);
             let folder = parent.join(below.ok()?.iter().next()?);
             (names(argument, &folder) && folder.is_dir()).then_some((pid, folder))
         })
     };
-    let mut found = Vec::from_iter(of_folder(parent).into_iter().filter_map(with_folder));
+    let lines = shortage::outlast(|| command_lines(parent)).unwrap_or_default();
+    let mut found = Vec::from_iter(lines.into_iter().filter_map(with_folder));
     for folder in parent.read_dir().into_iter().flatten().flatten() {
         for file in folder.path().read_dir().into_iter().flatten().flatten() {
             found.extend(exiting_process(&file.path()).map(|pid| (pid, folder.path())));

@@ -27,6 +27,7 @@ use self::holder::Request;
 use super::Host;
 use super::broker::Broker;
 use super::monitors::Monitor;
+use crate::host::shortage::{boot_id, outlast};
 use crate::log::Log;
 use crate::node_lease::Lease;
 use crate::watchdog_device::Device;
@@ -66,11 +67,6 @@ pub struct Watchdog {
     node: Arc<OnceLock<(NodeId, Broker)>>,
 }
 
-/// Returns a line that is unique to this boot of the host.
-fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
-}
-
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the watchdog {}: {source}", path.display())]
 pub struct Unusable {
@@ -84,9 +80,9 @@ impl Watchdog {
     /// An unusable device is an error, because other nodes would rely on a reset that never comes.
     pub fn new(path: Option<&Path>, data_dir: &Path) -> Result<Watchdog, Unusable> {
         let marker = data_dir.join("watchdog");
-        let armed = std::fs::read_to_string(&marker).ok();
+        let armed = outlast(|| std::fs::read_to_string(&marker)).ok();
         // A reboot disarms the device.
-        let armed = armed.and_then(|text| Some(text.strip_prefix(&boot_id())?.into()));
+        let armed = armed.and_then(|text| Some(text.strip_prefix(boot_id())?.into()));
         let armed: Option<PathBuf> = armed;
         let watchdog = Watchdog {
             path: armed.as_deref().or(path).map(Arc::from),

@@ -140,6 +140,9 @@ impl HostDevice {
         // Opening a FIFO or a terminal could block, or have an effect.
         let metadata = fs::metadata(path).map_err(failed)?;
         self.identify(&metadata)?;
+        // This comes first, because the device may take the last free descriptor.
+        let paths = scsi_paths(&metadata);
+        let wwid = paths.iter().find_map(|it| attribute(it, "device/wwid"));
         let (mut options, mut lock) = (OpenOptions::new(), None);
         match &self.usage {
             Use::Read => {}
@@ -158,13 +161,12 @@ impl HostDevice {
                 "it was replaced by another device",
             )));
         }
-        let paths = scsi_paths(&metadata);
         Ok(OpenDevice {
             data: Arc::new(DirectFile::new(file).map_err(failed)?),
             queue: OnceLock::new(),
             path: path.clone(),
             metadata,
-            wwid: paths.iter().find_map(|it| attribute(it, "device/wwid")),
+            wwid,
             is_writable: !matches!(self.usage, Use::Read),
             _lock: lock,
         })

@@ -181,9 +181,9 @@ impl Broker {
         matches!(self.process().await, Ok(None))
     }
 
-    async fn process(&self) -> Result<Option<u32>, tokio::task::JoinError> {
+    async fn process(&self) -> std::io::Result<Option<u32>> {
         let socket = self.socket.clone();
-        host_util::spawn_blocking(move || process_on(&socket)).await
+        host_util::spawn_blocking(move || process_on(&socket)).await?
     }
 
     fn not_started(&self, why: &dyn std::fmt::Display) -> BrokerError {
@@ -254,11 +254,35 @@ impl Broker {
 }
 
 /// Finds the process that was started with this socket, whether or not it answers.
-fn process_on(socket: &Path) -> Option<u32> {
-    let processes = process::of_folder(socket.parent().unwrap_or(socket));
-    processes.into_iter().find(|&pid| {
-        let line = process::command_line(pid).unwrap_or_default();
+fn process_on(socket: &Path) -> std::io::Result<Option<u32>> {
+    let processes = process::command_lines(socket.parent().unwrap_or(socket))?;
+    let broker = processes.into_iter().find(|(_, line)| {
         let mut arguments = line.split(|byte| *byte == 0);
         arguments.any(|argument| argument == socket.as_os_str().as_encoded_bytes())
-    })
+    });
+    Ok(broker.map(|(pid, _)| pid))
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::resource::{Resource, setrlimit};
+
+    use super::*;
+
+    #[test]
+    fn no_broker_counts_as_exited_without_free_descriptors() {
+        const IS_CHILD: &str = "BATON_TEST_WITHOUT_DESCRIPTORS";
+        // The limit would affect other tests in this process.
+        if std::env::var_os(IS_CHILD).is_none() {
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            child.args(["--exact", std::thread::current().name().unwrap()]);
+            let output = child.env(IS_CHILD, "1").output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            return assert!(text.contains("ok. 1 passed"), "{text}");
+        }
+        let socket = Path::new("/nonexistent/broker.sock");
+        assert_eq!(process_on(socket).unwrap(), None);
+        setrlimit(Resource::RLIMIT_NOFILE, 0, 0).unwrap();
+        assert!(process_on(socket).is_err());
+    }
 }
