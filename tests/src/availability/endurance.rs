@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::mixed_site::{MixedSite, VOLUMES};
 use super::site::FAULTY;
 use super::table::{Action, FAULTS, Fault, Guest, Impact};
-use super::usage::{Measure, Usage};
+use super::usage::{self, Measure, Usage};
 use super::{faults, guest, storage};
 use crate::cluster::TestCluster;
 use crate::figures;
@@ -208,7 +208,7 @@ impl Run {
             let file = folder.path().join(name);
             let backup = format!("cluster backup create --to {}", file.display());
             cluster.does(&backup).await?;
-            let kib = fs::metadata(file)?.len() as f64 / 1024.0;
+            let kib = usage::state_kib(&fs::read(file)?)?;
             let subject = format!("{name} state");
             self.usage.add(subject, Measure::FileKib, kib);
         }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Context, ensure};
+use cluster_model::replicated::state::{EVENTS_MAX, REQUESTS_MAX};
 use clusterctl::local::processes_of;
+use serde_json::{Map, Value};
 
 use crate::figures::median;
 
@@ -79,6 +82,31 @@ impl Usage {
     }
 }
 
+/// Measures the state in a cluster's backup. A quiet cluster takes many hours to fill its histories, so these are only
+/// checked against their limits.
+pub fn state_kib(backup: &[u8]) -> anyhow::Result<f64> {
+    let text = String::from_utf8_lossy(backup);
+    let start = text
+        .find(r#"{"applied""#)
+        .context("no state in the backup")?;
+    let mut values = serde_json::Deserializer::from_str(&text[start..]).into_iter();
+    let mut state: Map<String, Value> = values.next().context("no state in the backup")??;
+    for (history, limit) in [
+        ("events", EVENTS_MAX),
+        ("answer_order", REQUESTS_MAX),
+        ("asked_order", REQUESTS_MAX),
+        ("answers", 2 * REQUESTS_MAX),
+    ] {
+        let count = match state.remove(history) {
+            Some(Value::Array(entries)) => entries.len(),
+            Some(Value::Object(entries)) => entries.len(),
+            _ => 0,
+        };
+        ensure!(count <= limit, "`{history}` has {count} entries");
+    }
+    Ok(serde_json::to_vec(&state)?.len() as f64 / 1024.0)
+}
+
 /// Returns a process's name and use, unless it has exited. Its memory excludes mapped files, which the kernel can drop.
 fn sample(pid: i32) -> Option<(String, [(Measure, f64); 3])> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -106,6 +134,17 @@ mod tests {
             usage.add("n1".into(), Measure::Descriptors, value(round).into());
         }
         !usage.growing().is_empty()
+    }
+
+    #[test]
+    fn histories_count_only_against_their_limits() {
+        let backup = |events: usize| {
+            let events = Value::from(vec![0; events]);
+            format!("header{{\"applied\":1,\"events\":{events}}}trailer").into_bytes()
+        };
+        let kib = |events| state_kib(&backup(events));
+        assert_eq!(kib(0).unwrap(), kib(EVENTS_MAX).unwrap());
+        assert!(kib(EVENTS_MAX + 1).is_err());
     }
 
     #[test]
