@@ -13,7 +13,7 @@ const README: &str = include_str!("../../../README.md");
 /// Stands for the person at the keyboard, who accepts the host's key and types one command.
 const SSH: &str = r#"#!/bin/sh
 exec /usr/bin/ssh -F none -i "$HOME/.ssh/id_ed25519" -o "UserKnownHostsFile=$HOME/known_hosts" \
-  -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@" 'echo $(id -un)@$(hostname) $(cat /proc/sys/kernel/random/boot_id)'
+  -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@" 'sync; echo $(id -un)@$(hostname) $(cat /proc/sys/kernel/random/boot_id)'
 "#;
 
 /// A user's home directory, with a key, and with replacements for `curl` and `ssh`. It also stands for the clone, so
