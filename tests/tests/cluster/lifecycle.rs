@@ -207,6 +207,17 @@ async fn dead_leader_fails_over_without_loss() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn daemon_leaves_huge_pages_to_guests() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(1)).await?;
+    let pid = cluster.local.nodes[0].pid;
+    let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}"));
+    ensure!(!read("smaps")?.contains(" hg "), "it asks for huge pages");
+    // QEMU inherits this setting.
+    ensure!(!read("status")?.contains("THP_enabled:\t0"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
     // The link must heal between the freeze and the loss, however busy the host is.
     let cluster = TestCluster::start(Setup {
