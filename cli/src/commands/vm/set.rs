@@ -427,3 +427,15 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
     }
     c.print(&after, words)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_device_is_named_by_its_kind() {
+        let disks = [("vol-a", "boot.raw")];
+        let error = device_index(("disk", "7"), (&disks, &disks), |it| *it).unwrap_err();
+        assert!(error.to_string().contains("has no disk `7`"), "{error}");
+    }
+}
