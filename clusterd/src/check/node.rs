@@ -96,7 +96,9 @@ pub async fn check(
         && !is_witness(&state, me.node)
     {
         findings.extend(super::guest_support::check(&me.config, &state, qemu).await);
-        findings.extend(super::passed_luns::findings(&state, qemu.qemu.version));
+        let (state, version) = (state.clone(), qemu.qemu.version);
+        let luns = host_util::spawn_blocking(move || super::passed_luns::findings(&state, version));
+        findings.extend(luns.await.unwrap_or_default());
     }
     let mtus: Vec<(String, u32)> = peers
         .iter()

@@ -128,7 +128,7 @@ impl San {
             }
             // A port can appear after the entry that made it unnecessary.
             tokio::select! {
-                changed = states.changed(), if !self.ports.recorded().is_empty() => if changed.is_err() { return },
+                changed = states.changed(), if self.ports.may_have_records() => if changed.is_err() { return },
                 () = self.ports.created() => {}
             }
         }

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use crate::host::shortage::has_kvm;
+
 /// The setting `qemu-accel`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -24,7 +26,7 @@ impl Accel {
         let in_software = || Path::new("/sys/module/kvm_pvm").exists();
         match self {
             Accel::Kvm => "kvm",
-            Accel::Auto if host_util::guests::kvm().is_ok() && !in_software() => "kvm",
+            Accel::Auto if has_kvm() && !in_software() => "kvm",
             Accel::Auto | Accel::Tcg => "tcg",
         }
     }

@@ -268,17 +268,12 @@ mod tests {
     use nix::sys::resource::{Resource, setrlimit};
 
     use super::*;
+    use crate::host::shortage::tests::passed_in_a_child;
 
     #[test]
     fn no_broker_counts_as_exited_without_free_descriptors() {
-        const IS_CHILD: &str = "BATON_TEST_WITHOUT_DESCRIPTORS";
-        // The limit would affect other tests in this process.
-        if std::env::var_os(IS_CHILD).is_none() {
-            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-            child.args(["--exact", std::thread::current().name().unwrap()]);
-            let output = child.env(IS_CHILD, "1").output().unwrap();
-            let text = String::from_utf8_lossy(&output.stdout);
-            return assert!(text.contains("ok. 1 passed"), "{text}");
+        if passed_in_a_child() {
+            return;
         }
         let socket = Path::new("/nonexistent/broker.sock");
         assert_eq!(process_on(socket).unwrap(), None);

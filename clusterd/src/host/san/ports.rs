@@ -11,7 +11,7 @@ use cluster_model::replicated::state::{VirtualPort, Wwn};
 use tokio::sync::Notify;
 
 use super::SanError;
-use super::sysfs::{Sysfs, Vport, entries};
+use super::sysfs::{Sysfs, Vport};
 use crate::option_types::Fabrics;
 
 #[derive(Debug)]
@@ -34,8 +34,17 @@ impl Ports {
     }
 
     pub(super) fn recorded(&self) -> Vec<Wwn> {
-        let records = entries(&self.records);
-        records.iter().filter_map(|it| it.0.parse().ok()).collect()
+        let records = fs::read_dir(&self.records).into_iter().flatten().flatten();
+        let wwpns = records.filter_map(|it| it.file_name().to_str()?.parse().ok());
+        wwpns.collect()
+    }
+
+    /// A directory that cannot be read may have some.
+    pub(super) fn may_have_records(&self) -> bool {
+        match fs::read_dir(&self.records) {
+            Ok(mut records) => records.next().is_some(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
     }
 
     /// Waits until a port is recorded.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use cluster_model::replicated::state::{Wwid, Wwn};
 
+use crate::host::shortage::outlast;
+
 /// The directories /sys and /dev, which tests replace.
 #[derive(Clone, Debug)]
 pub(super) struct Sysfs {
@@ -35,13 +37,14 @@ pub(super) struct ScsiDisk {
 }
 
 fn attribute(directory: &Path, name: &str) -> Option<String> {
-    let text = fs::read_to_string(directory.join(name)).ok()?;
+    let text = outlast(|| fs::read_to_string(directory.join(name))).ok()?;
     Some(text.trim().to_owned())
 }
 
 /// Lists a directory's names and paths in order. A missing directory is empty.
-pub(super) fn entries(directory: &Path) -> Vec<(String, PathBuf)> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+fn entries(directory: &Path) -> Vec<(String, PathBuf)> {
+    let entries = outlast(|| fs::read_dir(directory));
+    let entries = entries.into_iter().flatten().flatten();
     let entries = entries.filter_map(|it| Some((it.file_name().into_string().ok()?, it.path())));
     let mut entries: Vec<_> = entries.collect();
     entries.sort();

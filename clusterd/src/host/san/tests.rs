@@ -3,6 +3,7 @@ use std::fs;
 use serde_json::json;
 
 use super::*;
+use crate::host::shortage::tests::{during_a_shortage, passed_in_a_child};
 
 const WWID: &str = "naa.5001405abcdef012";
 const NAMES: &str = "3000000000000001:3000000000000009\n";
@@ -86,6 +87,21 @@ fn a_port_is_created_once_and_deleted_after_a_restart() {
     assert!(restarted.delete_all(&restarted.recorded()));
     assert_eq!(host.take("vport_delete").as_deref(), Some(NAMES));
     assert_eq!(restarted.recorded(), []);
+}
+
+#[test]
+fn a_shortage_of_descriptors_hides_no_port() {
+    if passed_in_a_child() {
+        return;
+    }
+    let host = FakeHost::new();
+    host.add_vport("Active");
+    let sysfs = Sysfs::below(host.0.path());
+    assert_eq!(during_a_shortage(|| sysfs.vports().len()).0, 1);
+    assert_eq!(during_a_shortage(|| sysfs.host(port().wwpn)).0, Some(2));
+    let ports = host.ports();
+    assert!(!ports.may_have_records());
+    assert!(during_a_shortage(|| ports.may_have_records()).0);
 }
 
 #[test]
