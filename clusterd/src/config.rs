@@ -143,7 +143,7 @@ impl Config {
                 .watchdog
                 .as_deref()
                 .is_some_and(|path| !watchdog_device::is_software(path)),
-            kvm: host_util::guests::in_user_mode() || crate::host::shortage::has_kvm(),
+            kvm: host_util::guests::in_user_mode() || crate::shortage::has_kvm(),
             levels: LEVELS,
             // The monitor program detects these.
             cpu_features: CpuFeatures::default(),

@@ -65,7 +65,6 @@ pub mod relays;
 pub mod reserved_ports;
 pub mod retries;
 pub(crate) mod san;
-pub(crate) mod shortage;
 pub mod storage_paths;
 pub(crate) mod tap_repair;
 pub mod taps;

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `grpc_methods` | Macros that implement gRPC services | Base |
 //! | [`clock`] | Boot time and wall time | Base |
+//! | `shortage` | Reads facts about the host despite a lack of file descriptors | Base |
 //! | `faults` | Broken optional parts and expiring certificates | Base |
 //! | [`fencing`] | Runs fence agents | Base |
 //! | [`watchdog_device`] | The Linux watchdog API | Base |
@@ -96,6 +97,7 @@ mod remote_service;
 mod replica;
 mod secrets;
 pub mod service;
+mod shortage;
 mod smtp;
 pub mod telemetry;
 pub mod trust;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::shortage;
+use crate::shortage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The flag in `/proc/PID/stat` of a thread that has begun to exit.

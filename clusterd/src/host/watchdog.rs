@@ -27,9 +27,9 @@ use self::holder::Request;
 use super::Host;
 use super::broker::Broker;
 use super::monitors::Monitor;
-use crate::host::shortage::{boot_id, outlast};
 use crate::log::Log;
 use crate::node_lease::Lease;
+use crate::shortage::{boot_id, outlast};
 use crate::watchdog_device::Device;
 
 pub use self::broker_writes::WatchedCall;

@@ -24,7 +24,7 @@ pub(super) struct StoredIdentity {
 
 /// Derives the incarnation from the kernel's boot ID.
 pub(super) fn incarnation() -> Incarnation {
-    let boot_id = crate::host::shortage::boot_id().as_bytes();
+    let boot_id = crate::shortage::boot_id().as_bytes();
     // 0 means "never registered".
     Incarnation(xxhash_rust::xxh3::xxh3_64(boot_id.trim_ascii()).max(1))
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::host::shortage::has_kvm;
+use crate::shortage::has_kvm;
 
 /// The setting `qemu-accel`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]

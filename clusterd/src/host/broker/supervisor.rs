@@ -268,7 +268,7 @@ mod tests {
     use nix::sys::resource::{Resource, setrlimit};
 
     use super::*;
-    use crate::host::shortage::tests::passed_in_a_child;
+    use crate::shortage::tests::passed_in_a_child;
 
     #[test]
     fn no_broker_counts_as_exited_without_free_descriptors() {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_model::replicated::state::{Wwid, Wwn};
 
-use crate::host::shortage::outlast;
+use crate::shortage::outlast;
 
 /// The directories /sys and /dev, which tests replace.
 #[derive(Clone, Debug)]

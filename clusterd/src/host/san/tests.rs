@@ -3,7 +3,7 @@ use std::fs;
 use serde_json::json;
 
 use super::*;
-use crate::host::shortage::tests::{during_a_shortage, passed_in_a_child};
+use crate::shortage::tests::{during_a_shortage, passed_in_a_child};
 
 const WWID: &str = "naa.5001405abcdef012";
 const NAMES: &str = "3000000000000001:3000000000000009\n";

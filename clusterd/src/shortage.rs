@@ -8,7 +8,7 @@ use nix::unistd::{AccessFlags, access};
 
 const RETRY: Duration = Duration::from_millis(50);
 
-pub(super) fn caused(error: &io::Error) -> bool {
+pub(crate) fn caused(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOMEM))
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn boot_id() -> &'static str {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
