@@ -4,7 +4,7 @@
 //! the next holder's exclusive open proves that it is over.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use session_store::{Result, StoreError};
@@ -14,6 +14,7 @@ use smb2::pack::{ReadCursor, Unpack};
 use smb2::types::{Command, CreditCharge, TreeId};
 use smb2::{CompoundOp, Frame};
 use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
 
 use crate::request::Request;
 use crate::socket::{self, Traffic};
@@ -42,7 +43,7 @@ pub(crate) struct Link {
     pub(crate) is_signed_in: AtomicBool,
     waiting: AtomicUsize,
     has_completed: AtomicBool,
-    ended_because: OnceLock<String>,
+    ended_because: SetOnce<String>,
 }
 
 impl Link {
@@ -64,7 +65,7 @@ impl Link {
             is_signed_in: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             has_completed: AtomicBool::new(false),
-            ended_because: OnceLock::new(),
+            ended_because: SetOnce::new(),
         });
         host_util::spawn(watch(Arc::downgrade(&link)));
         link
@@ -82,7 +83,10 @@ impl Link {
 
     /// Closes the connection, and returns the error of every later request.
     pub(crate) fn end(&self, cause: impl std::fmt::Display) -> StoreError {
-        let cause = self.ended_because.get_or_init(|| cause.to_string());
+        let cause = cause.to_string();
+        // The first cause stays.
+        let _ = self.ended_because.set(cause.clone());
+        let cause = self.ended_because.get().unwrap_or(&cause);
         self.connection.mark_dead();
         let server = &self.server;
         StoreError::Lost(format!("the SMB session with {server} ended: {cause}"))
@@ -116,12 +120,27 @@ impl Link {
     }
 
     /// Runs an exchange under the watchdog.
-    pub(crate) async fn watched<T>(&self, exchange: impl Future<Output = T>) -> T {
+    pub(crate) async fn watched<T>(
+        &self,
+        exchange: impl Future<Output = smb2::Result<T>>,
+    ) -> smb2::Result<T> {
         self.waiting.fetch_add(1, Relaxed);
-        let outcome = exchange.await;
+        let outcome = self.unless_ended(exchange).await;
         self.waiting.fetch_sub(1, Relaxed);
         self.has_completed.store(true, Relaxed);
         outcome
+    }
+
+    /// The library does not always fail a request that it has not sent when the connection ends.
+    async fn unless_ended<T>(
+        &self,
+        exchange: impl Future<Output = smb2::Result<T>>,
+    ) -> smb2::Result<T> {
+        tokio::select! {
+            biased;
+            outcome = exchange => outcome,
+            _ = self.ended_because.wait() => Err(smb2::Error::Disconnected),
+        }
     }
 
     async fn execute(
@@ -150,7 +169,7 @@ impl Link {
     /// Sends an ECHO, and ends the connection unless it is answered in time.
     async fn probe(self: Arc<Link>) {
         let echo = self.connection.execute(Command::Echo, &EchoRequest, None);
-        match echo.await {
+        match self.unless_ended(echo).await {
             Ok(reply) if !status::ends_session(reply.header.status) => {}
             Ok(_) => drop(self.end("the server has closed it")),
             Err(error) => drop(self.end(explain(&error))),
@@ -170,9 +189,11 @@ async fn watch(link: Weak<Link>) {
     let mut probe: Option<tokio::task::JoinHandle<()>> = None;
     loop {
         tokio::time::sleep(TICK).await;
-        let Some(link) = link.upgrade().filter(|it| it.is_open()) else {
+        let Some(link) = link.upgrade() else { return };
+        if !link.is_open() {
+            link.end(explain(&smb2::Error::Disconnected));
             return;
-        };
+        }
         let is_probing = probe.as_ref().is_some_and(|it| !it.is_finished());
         let is_waiting = link.waiting.load(Relaxed) > 0;
         let is_silent = !link.traffic.has_received.swap(false, Relaxed);
@@ -182,9 +203,11 @@ async fn watch(link: Weak<Link>) {
         stalled = count(stalled, is_stalled && is_waiting);
         idle = count(idle, is_silent);
         if silent >= SILENT_TICKS_MAX {
-            link.end(format!("the server did not answer for {silent} s"));
+            let error = link.end(format!("the server did not answer for {silent} s"));
+            tracing::warn!(%error, "ended a silent session");
         } else if stalled >= STALLED_TICKS_MAX {
-            link.end(format!("the server completed no request for {stalled} s"));
+            let error = link.end(format!("the server completed no request for {stalled} s"));
+            tracing::warn!(%error, "ended a stalled session");
         } else if (silent >= PROBE_TICKS || idle >= IDLE_TICKS)
             && !is_probing
             && link.is_signed_in.load(Relaxed)
@@ -222,5 +245,35 @@ pub(crate) async fn detached<T: Send + 'static>(
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => Err(StoreError::Lost("the program is stopping".into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_was_never_sent_ends_with_its_link() {
+        let listener = TcpSocket::new_v4().unwrap();
+        listener.set_recv_buffer_size(1).unwrap();
+        listener.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = listener.listen(1).unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let stream = stream.unwrap();
+        // The server reads nothing, so the request stays in the library's queue.
+        stream.writable().await.unwrap();
+        while stream.try_write(&[0; 1 << 16]).is_ok() {}
+        let link = Link::new(stream, "server".into());
+        let mut connection = link.connection.clone();
+        let request = link.watched(connection.negotiate());
+        let request = tokio::time::timeout(Duration::from_secs(20), request);
+        let end = async {
+            tokio::task::yield_now().await;
+            link.connection.mark_dead();
+        };
+        let (ended, ()) = tokio::join!(request, end);
+        assert!(matches!(ended, Ok(Err(smb2::Error::Disconnected))));
     }
 }
