@@ -368,3 +368,6 @@ impl Levels {
         (self.oldest..=self.newest).contains(&level)
     }
 }
+
+/// The event of a changed setting names both values, instead of calling one the default.
+pub(crate) const SETTING_VALUES: u32 = 5;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{Applied, Entry};
+use crate::feature_levels::SETTING_VALUES;
 use crate::ids::{LogIndex, Name};
 use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::settings::Settings;
+use crate::replicated::settings::{SETTINGS, Setting, Settings};
 use crate::replicated::state::{ClusterState, Rule, Volume};
 use crate::text::text;
 
@@ -25,7 +26,7 @@ impl ClusterState {
             });
         }
         if self.settings != *settings {
-            let why = differences(&self.settings, settings);
+            let why = differences(&self.settings, settings, self.level);
             if self.settings.lost_ms != settings.lost_ms {
                 self.lost_ms_longest = self.lost_ms_longest.max(settings.lost_ms);
                 self.lost_ms_since = entry.index;
@@ -109,8 +110,12 @@ impl ClusterState {
 }
 
 /// Lists the changed settings with their old and new values.
-fn differences(old: &Settings, new: &Settings) -> Why {
+fn differences(old: &Settings, new: &Settings, level: u32) -> Why {
     let fields = |settings: &Settings| match serde_json::to_value(settings) {
+        _ if level >= SETTING_VALUES => {
+            let field = |row: &Setting| (row.name.into(), (row.read)(settings));
+            SETTINGS.iter().map(field).collect()
+        }
         Ok(serde_json::Value::Object(fields)) => fields,
         _ => serde_json::Map::new(),
     };
@@ -128,4 +133,21 @@ fn differences(old: &Settings, new: &Settings) -> Why {
         }
     }
     why
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_names_the_value_that_serialization_omits() {
+        let new = Settings::default();
+        let old = Settings {
+            storage_leases: true,
+            ..new.clone()
+        };
+        let change = |level| format!("{:?}", differences(&old, &new, level).inputs);
+        assert!(change(5).contains("true → false"), "{}", change(5));
+        assert!(change(4).contains("default"), "{}", change(4));
+    }
 }
