@@ -5,15 +5,21 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use cluster_model::replicated::state::{EVENTS_MAX, REQUESTS_MAX};
+use cluster_model::access::AUDIT_MAX;
+use cluster_model::operations::ENDED_MAX;
+use cluster_model::replicated::state::{ENDED_MIGRATIONS_MAX, EVENTS_MAX, REQUESTS_MAX};
 use clusterctl::local::processes_of;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::figures::median;
 
 /// The last quarter of a run may exceed the peak of the first half by this factor, plus [`Measure::slack`]. A leak that has
 /// doubled a value over the run exceeds it.
 const GROWTH_MAX: f64 = 1.2;
+/// Exceeds the migrations or operations that a run has open at once.
+const OPEN_MAX: usize = 100;
+/// The state's limit on sign-ins, consoles and downloads.
+const ACCESSES_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
@@ -90,14 +96,18 @@ pub fn state_kib(backup: &[u8]) -> anyhow::Result<f64> {
         .find(r#"{"applied""#)
         .context("no state in the backup")?;
     let mut values = serde_json::Deserializer::from_str(&text[start..]).into_iter();
-    let mut state: Map<String, Value> = values.next().context("no state in the backup")??;
+    let mut state: Value = values.next().context("no state in the backup")??;
     for (history, limit) in [
-        ("events", EVENTS_MAX),
-        ("answer_order", REQUESTS_MAX),
-        ("asked_order", REQUESTS_MAX),
-        ("answers", 2 * REQUESTS_MAX),
+        ("/events", EVENTS_MAX),
+        ("/answer_order", REQUESTS_MAX),
+        ("/asked_order", REQUESTS_MAX),
+        ("/answers", 2 * REQUESTS_MAX),
+        ("/migrations", ENDED_MIGRATIONS_MAX + OPEN_MAX),
+        ("/operations/records", ENDED_MAX + OPEN_MAX),
+        ("/trust/audit", AUDIT_MAX),
+        ("/trust/accesses", ACCESSES_MAX),
     ] {
-        let count = match state.remove(history) {
+        let count = match state.pointer_mut(history).map(Value::take) {
             Some(Value::Array(entries)) => entries.len(),
             Some(Value::Object(entries)) => entries.len(),
             _ => 0,
@@ -145,6 +155,12 @@ mod tests {
         let kib = |events| state_kib(&backup(events));
         assert_eq!(kib(0).unwrap(), kib(EVENTS_MAX).unwrap());
         assert!(kib(EVENTS_MAX + 1).is_err());
+        let audit = |records| {
+            let records = Value::from(vec![0; records]);
+            state_kib(format!(r#"{{"applied":1,"trust":{{"audit":{records}}}}}"#).as_bytes())
+        };
+        assert_eq!(audit(0).unwrap(), audit(AUDIT_MAX).unwrap());
+        assert!(audit(AUDIT_MAX + 1).is_err());
     }
 
     #[test]
