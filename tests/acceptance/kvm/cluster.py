@@ -33,8 +33,8 @@ class Cluster:
         self.host.wait_for("the daemons", lambda: len(self.host.run(sockets).split()) == len(NODES))
         self.run("cluster init kvm")
         leases = f"heartbeat_ms=2000 freeze_ms={FREEZE_S}000 lost_ms={LOST_S}000"
-        # The step `freeze` tests the pause of a guest that has no storage lease.
-        self.run("cluster set storage_leases=false")
+        # The step `freeze` tests the pause of a guest that has no storage lease, on a node with one cluster network.
+        self.run("cluster set storage_leases=false cluster_fallbacks=false")
         self.run(f"cluster set {leases} downtime_max_ms=2000 balance_auto=false")
         token = self.host.run(f"{_CLUSTERCTL} node add n2 2>&1 | grep -o '<<<.*'")
         self.host.run(f"ip netns exec n2 {HOST_SCRIPT} daemon n2 join {token}")
