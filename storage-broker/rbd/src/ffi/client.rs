@@ -282,5 +282,11 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // SAFETY: the cluster's contexts are closed before it.
         unsafe { (self.library.rados_shutdown)(self.handle) };
+        // Ceph's threads allocate in all of glibc's arenas, and each arena would otherwise keep its peak.
+        #[cfg(target_env = "gnu")]
+        // SAFETY: the call has no preconditions.
+        unsafe {
+            libc::malloc_trim(0)
+        };
     }
 }

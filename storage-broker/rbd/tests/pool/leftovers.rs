@@ -1,10 +1,28 @@
-//! What `tidy` removes, and what it leaves.
+//! The leftovers of ended sessions, and which of them `tidy` removes.
 
 use std::sync::Arc;
 
 use session_store::{Draft, NewFile, Session};
 
 use crate::rig::{MIB, Rig, eventually, json, lock, locked_disk};
+
+pub async fn ended_sessions_return_their_memory(rig: &mut Rig) {
+    let resident_kib = || {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let (_, rest) = status.split_once("RssAnon:").unwrap();
+        let number = rest.split_whitespace().next().unwrap();
+        number.parse::<u64>().unwrap()
+    };
+    let (before, mut sessions) = (resident_kib(), Vec::new());
+    for _ in 0..30 {
+        sessions.push(rig.session("busy").await);
+    }
+    // A later session keeps the heap from simply shrinking.
+    let _last = sessions.pop();
+    let halfway = before.midpoint(resident_kib());
+    drop(sessions);
+    eventually("the memory's return", async || resident_kib() < halfway).await;
+}
 
 pub async fn entries_and_locks_go_after_a_reboot(rig: &mut Rig) {
     let (old, new) = (rig.session("rebooted").await, rig.session("b").await);

@@ -44,6 +44,7 @@ macro_rules! run_cases {
 #[test]
 fn a_pool_keeps_the_contract() {
     run_cases! { "a_pool_keeps_the_contract":
+        leftovers::ended_sessions_return_their_memory,
         disks::a_published_disk_is_an_ordinary_image,
         disks::a_reader_sees_writes_growth_and_deletion,
         disks::zeroed_ranges_read_as_zeroes,
