@@ -14,7 +14,6 @@ use smb2::pack::{ReadCursor, Unpack};
 use smb2::types::{Command, CreditCharge, TreeId};
 use smb2::{CompoundOp, Frame};
 use tokio::net::TcpStream;
-use tokio::sync::SetOnce;
 
 use crate::request::Request;
 use crate::socket::{self, Traffic};
@@ -43,7 +42,6 @@ pub(crate) struct Link {
     pub(crate) is_signed_in: AtomicBool,
     waiting: AtomicUsize,
     has_completed: AtomicBool,
-    ended_because: SetOnce<String>,
 }
 
 impl Link {
@@ -65,14 +63,13 @@ impl Link {
             is_signed_in: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             has_completed: AtomicBool::new(false),
-            ended_because: SetOnce::new(),
         });
         host_util::spawn(watch(Arc::downgrade(&link)));
         link
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.ended_because.get().is_none() && !self.connection.is_disconnected()
+        self.traffic.ended_because.get().is_none() && !self.connection.is_disconnected()
     }
 
     /// Restarts the watchdog.
@@ -85,8 +82,8 @@ impl Link {
     pub(crate) fn end(&self, cause: impl std::fmt::Display) -> StoreError {
         let cause = cause.to_string();
         // The first cause stays.
-        let _ = self.ended_because.set(cause.clone());
-        let cause = self.ended_because.get().unwrap_or(&cause);
+        let _ = self.traffic.ended_because.set(cause.clone());
+        let cause = self.traffic.ended_because.get().unwrap_or(&cause);
         self.connection.mark_dead();
         let server = &self.server;
         StoreError::Lost(format!("the SMB session with {server} ended: {cause}"))
@@ -125,22 +122,10 @@ impl Link {
         exchange: impl Future<Output = smb2::Result<T>>,
     ) -> smb2::Result<T> {
         self.waiting.fetch_add(1, Relaxed);
-        let outcome = self.unless_ended(exchange).await;
+        let outcome = self.traffic.unless_ended(exchange).await;
         self.waiting.fetch_sub(1, Relaxed);
         self.has_completed.store(true, Relaxed);
         outcome
-    }
-
-    /// The library does not always fail a request that it has not sent when the connection ends.
-    async fn unless_ended<T>(
-        &self,
-        exchange: impl Future<Output = smb2::Result<T>>,
-    ) -> smb2::Result<T> {
-        tokio::select! {
-            biased;
-            outcome = exchange => outcome,
-            _ = self.ended_because.wait() => Err(smb2::Error::Disconnected),
-        }
     }
 
     async fn execute(
@@ -169,7 +154,7 @@ impl Link {
     /// Sends an ECHO, and ends the connection unless it is answered in time.
     async fn probe(self: Arc<Link>) {
         let echo = self.connection.execute(Command::Echo, &EchoRequest, None);
-        match self.unless_ended(echo).await {
+        match self.traffic.unless_ended(echo).await {
             Ok(reply) if !status::ends_session(reply.header.status) => {}
             Ok(_) => drop(self.end("the server has closed it")),
             Err(error) => drop(self.end(explain(&error))),
@@ -250,6 +235,7 @@ pub(crate) async fn detached<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use host_util::testing::wait_until;
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -275,5 +261,10 @@ mod tests {
         };
         let (ended, ()) = tokio::join!(request, end);
         assert!(matches!(ended, Ok(Err(smb2::Error::Disconnected))));
+
+        let traffic = Arc::downgrade(&link.traffic);
+        drop((link, connection));
+        let is_closed = async || Ok((traffic.strong_count() == 0).then_some(()));
+        wait_until("the socket's end", is_closed).await.unwrap();
     }
 }

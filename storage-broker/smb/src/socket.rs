@@ -22,7 +22,7 @@ use smb2::types::flags::{Capabilities, SecurityMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, SetOnce};
 
 /// Allows for a name lookup and two lost packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,6 +93,21 @@ pub(crate) struct Traffic {
     pub(crate) has_received: AtomicBool,
     /// The hash of the messages so far on which the session's keys depend (MS-SMB2 3.2.5.2 and 3.2.5.3).
     pub(crate) preauth: std::sync::Mutex<PreauthHasher>,
+    pub(crate) ended_because: SetOnce<String>,
+}
+
+impl Traffic {
+    /// When a connection ends, the library neither interrupts a blocked write nor fails every request that it has queued.
+    pub(crate) async fn unless_ended<T>(
+        &self,
+        work: impl Future<Output = smb2::Result<T>>,
+    ) -> smb2::Result<T> {
+        tokio::select! {
+            biased;
+            outcome = work => outcome,
+            _ = self.ended_because.wait() => Err(smb2::Error::Disconnected),
+        }
+    }
 }
 
 /// Splits a connection into the library's two directions.
@@ -127,7 +142,8 @@ impl TransportSend for Sender {
         }
         let length = (message.len() as u32).to_be_bytes();
         let mut frame = Buf::chain(length.as_slice(), &*message);
-        Ok(self.writer.lock().await.write_all_buf(&mut frame).await?)
+        let write = async { Ok(self.writer.lock().await.write_all_buf(&mut frame).await?) };
+        self.traffic.unless_ended(write).await
     }
 }
 

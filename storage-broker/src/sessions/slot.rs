@@ -10,6 +10,7 @@
 //!
 //! Requests share the state until the storage has answered them, so exclusive access to it drains them.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -30,6 +31,8 @@ const EVICT_AFTER: Duration = Duration::from_millis(300);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for which a guest reads an unlocked disk without a look at its token.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A claim that waits longer is logged, because its caller may give up before it ends.
+const SLOW_DRAIN: Duration = Duration::from_secs(10);
 const LOCK_PAUSE: Duration = Duration::from_millis(25);
 
 type Result<T> = std::result::Result<T, Failure>;
@@ -258,7 +261,14 @@ impl Writer {
 
     /// On return, no write under an older token can land any more.
     pub(super) async fn claim(&self, token: Token) -> Result<()> {
-        let mut state = self.slot.state.write().await;
+        let mut turn = pin!(self.slot.state.write());
+        let mut state = match tokio::time::timeout(SLOW_DRAIN, &mut turn).await {
+            Ok(state) => state,
+            Err(_) => {
+                tracing::warn!(disk = self.slot.name, %token, "a claim is waiting for earlier requests");
+                turn.await
+            }
+        };
         self.slot.lock(&mut state, token, true).await
     }
 
