@@ -19,7 +19,7 @@ pub fn url(text: &str) -> String {
 }
 
 fn smb_share(text: &str) -> Option<String> {
-    let text = text.trim().trim_matches('"');
+    let text = text.trim_matches(|it: char| it == '"' || it.is_whitespace());
     // A shell turns the two leading backslashes into one.
     if text.starts_with('\\') {
         return Some(
@@ -57,6 +57,7 @@ mod tests {
             (r"\\nas\vms\100%", "smb://nas/vms/100%25"),
             (r"\nas\vms", "smb://nas/vms"),
             (r#""\\nas\My VMs" "#, "smb://nas/My VMs"),
+            (r#""\\nas\vms ""#, "smb://nas/vms"),
             ("//nas/vms", "smb://nas/vms"),
             ("CIFS://nas/vms", "smb://nas/vms"),
         ] {
