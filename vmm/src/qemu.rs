@@ -76,8 +76,6 @@ use crate::{clock, confine};
 
 /// The interval between shutdown requests: a guest that is still booting misses one.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// The longest wait for QEMU to end an outgoing migration, after which the guest can resume.
-const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// Concurrent viewers of the screen: each costs QEMU a few MiB.
 const VIEWERS_MAX: usize = 8;
 
@@ -363,10 +361,7 @@ impl Hypervisor for QemuDriver {
         if let Err(error) = self.guest.process.thaw() {
             tracing::warn!(%error, "cannot resume the QEMU process");
         }
-        let over = self.guest.wait_until_resumable();
-        if tokio::time::timeout(SETTLED_MAX, over).await.is_err() {
-            tracing::warn!("QEMU is still sending the VM after the migration ended");
-        }
+        self.guest.wait_until_resumable().await;
     }
 
     fn asked(&self) -> Option<MachineEvent> {

@@ -39,6 +39,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for `stop` and `cont`, during which the gate is locked. `stop` waits for the disks, which may be held;
 /// QEMU then gets SIGSTOP.
 const GATE_TIMEOUT: Duration = Duration::from_millis(50);
+/// The longest wait for QEMU to end an outgoing migration before the guest gets its permit.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval while waiting for a stop or a reset.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// After a longer pause, the guest's clock is set. Its own time service corrects smaller errors.
@@ -100,8 +102,8 @@ pub(super) struct MigrationProgress {
     pub pass: u64,
     /// Whether QEMU has resumed the guest since the migration began.
     pub has_resumed: bool,
-    /// Whether it did so without a permit, as it does when its switchover is cancelled, and has been paused again.
-    has_resumed_itself: bool,
+    /// Whether the migration may be unable to end without a permit, because QEMU is suspended or waits for blocked disks.
+    needs_permit: bool,
 }
 
 impl MigrationProgress {
@@ -329,8 +331,8 @@ impl QemuGuest {
                     let _ = self.suspend_process(GATE_TIMEOUT, Duration::ZERO);
                 }
             }
-            self.migration
-                .send_modify(|it| it.has_resumed_itself = true);
+            // QEMU resumes the guest when its switchover is cancelled.
+            self.migration.send_modify(|it| it.needs_permit = true);
         });
         if let Err(error) = watched {
             tracing::warn!(%error, "cannot verify that QEMU has paused the guest");
@@ -387,13 +389,18 @@ impl QemuGuest {
         Ok(self.stopped_ns.load(Ordering::SeqCst))
     }
 
-    /// Waits until an outgoing migration no longer keeps the guest from resuming.
+    /// Waits until an outgoing migration no longer keeps the guest from resuming. This times out at most once per
+    /// migration, because the caller's permit may expire meanwhile.
     pub(super) async fn wait_until_resumable(&self) {
         let (mut sending, mut progress) = (self.sending.subscribe(), self.migration.subscribe());
         tokio::select! {
             _ = sending.wait_for(|sending| !sending) => {}
-            // QEMU is then suspended, or its `stop` waits for the blocked disks. Only a permit lets its migration end.
-            _ = progress.wait_for(|it| it.has_resumed_itself) => {}
+            _ = progress.wait_for(|it| it.needs_permit) => {}
+            // If the guest reboots at the switchover, QEMU can flush again after the disks are blocked.
+            () = tokio::time::sleep(SETTLE_TIMEOUT) => {
+                tracing::warn!("QEMU is still sending the VM after the migration ended");
+                self.migration.send_modify(|it| it.needs_permit = true);
+            }
         }
     }
 
@@ -529,6 +536,8 @@ impl Guest for QemuGuest {
         self.clock_latch.close(&self.qmp);
         self.links().set_running(true);
         self.resumed_ns.store(0, Ordering::SeqCst);
+        // The migration may end between QEMU's refusal and its handling here.
+        let was_sending = *self.sending.borrow();
         let sent = {
             let mut permitted = self.permitted();
             let thawed = self.process.thaw().map_err(|_| QmpError::Ended);
@@ -544,7 +553,7 @@ impl Guest for QemuGuest {
             Ok(Err(error @ QmpError::Silent { .. })) => {
                 tracing::info!(%error, "QEMU is slow to resume the guest")
             }
-            Ok(Err(error)) if *self.sending.borrow() => {
+            Ok(Err(error)) if was_sending || *self.sending.borrow() => {
                 tracing::info!(%error, "QEMU will resume the guest when its migration has ended");
             }
             // A guest that has shut down or requested a reset cannot resume.

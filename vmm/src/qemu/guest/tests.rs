@@ -2,11 +2,13 @@
 
 use std::io::{BufRead, BufReader, Write};
 
+use cluster_model::ids::{LogIndex, Token, VmId};
 use cluster_model::replicated::state::Additions;
 use host_util::testing::wait_until_blocking;
 use proto::machine_file::MachineFile;
 
 use super::*;
+use crate::permit::{Expected, Offered};
 use crate::qemu::hot_add::HotAdd;
 
 const LONG: Duration = Duration::from_secs(30);
@@ -99,6 +101,50 @@ async fn guest_is_resumable_once_qemu_has_left_its_cancelled_switchover() {
     tokio::time::timeout(LONG, guest.wait_until_resumable())
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn migration_that_cannot_end_delays_only_one_permit() {
+    let (guest, _peer) = disobedient(true);
+    guest.sending.send_replace(true);
+    tokio::time::timeout(LONG, guest.wait_until_resumable())
+        .await
+        .unwrap();
+    assert!(futures::FutureExt::now_or_never(guest.wait_until_resumable()).is_some());
+}
+
+#[test]
+fn refusal_to_resume_as_a_migration_ends_is_no_failure() {
+    let (sender, commands) = std::sync::mpsc::channel();
+    let (guest, mut peer) = scripted(move |asked| match asked["execute"].as_str()? {
+        "cont" => sender.send(asked["id"].clone()).ok().and(None),
+        _ => Some(json!({})),
+    });
+    let (vm, token, nonce) = (VmId(7), Token(1), 1);
+    let offered = Offered {
+        vm,
+        token,
+        nonce,
+        deadline_ns: clock::boottime_ns() + LONG.as_nanos() as u64,
+        log_index: LogIndex(1),
+        session: 1,
+    };
+    let expected = Expected {
+        vm,
+        nonce,
+        highest_token: token,
+        disk_token: token,
+    };
+    let permit = RunPermit::new(&offered, &expected, clock::boottime_ns()).unwrap();
+    guest.sending.send_replace(true);
+    std::thread::scope(|scope| {
+        scope.spawn(|| guest.let_go(&permit));
+        let id = commands.recv().unwrap();
+        guest.sending.send_replace(false);
+        let error = json!({ "class": "GenericError", "desc": "Migration is not finalized yet" });
+        writeln!(peer, "{}", json!({ "error": error, "id": id })).unwrap();
+    });
+    assert_eq!(guest.reporter.outcome.borrow().event(), None);
 }
 
 #[test]
