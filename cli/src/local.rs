@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::{self, CliError, Connection, Endpoint};
 use crate::private_file;
-use process::{STOP_TIMEOUT, programs_of, reap, spawn};
+use process::{STOP_TIMEOUT, kill_all, kill_started, programs_of, spawn};
 
 pub use process::{processes_of, program};
 
@@ -372,21 +372,14 @@ impl LocalCluster {
             if left.is_empty() || Instant::now() > deadline {
                 return;
             }
-            for pid in left {
-                process::kill(pid, &self.nodes[at].folder);
-            }
-            std::thread::sleep(Duration::from_millis(5));
+            kill_all(&left, &self.nodes[at].folder);
         }
     }
 
     /// Kills only the clusterd of a node.
     pub fn kill_clusterd(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        if node.pid != 0 {
-            let killed = process::kill(node.pid, &node.folder);
-            reap(node.pid, reap_timeout(killed));
-            node.pid = 0;
-        }
+        kill_started(std::mem::take(&mut node.pid), &node.folder);
     }
 
     /// Kills every process of the cluster and removes its directory.
@@ -402,13 +395,10 @@ impl LocalCluster {
         }
         let nat = self.plan.nat_folder();
         for pid in programs_of(&nat) {
-            reap(pid, reap_timeout(process::kill(pid, &nat)));
+            kill_started(pid, &nat);
         }
-        let mut killed = false;
-        for pid in programs_of(&self.nfs.folder) {
-            killed |= process::kill(pid, &self.nfs.folder);
-        }
-        reap(self.nfs.pid, reap_timeout(killed));
+        kill_all(&programs_of(&self.nfs.folder), &self.nfs.folder);
+        kill_started(self.nfs.pid, &self.nfs.folder);
         let _ = fs::remove_file(self.plan.folder.join("cluster.json"));
     }
 
@@ -438,11 +428,6 @@ impl LocalCluster {
             ))
         })
     }
-}
-
-/// Does not wait for a process that was not killed, because its PID may have been reused.
-fn reap_timeout(killed: bool) -> Duration {
-    if killed { STOP_TIMEOUT } else { Duration::ZERO }
 }
 
 /// Retries connection errors until the timeout.

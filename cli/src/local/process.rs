@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -58,22 +59,27 @@ pub(super) fn spawn(command: &mut Command, log: &Path) -> Result<i32, CliError> 
     i32::try_from(child.id()).map_err(CliError::local)
 }
 
-/// Waits up to `timeout` for a child to exit.
-pub(super) fn reap(pid: i32, timeout: Duration) {
-    if pid == 0 {
-        return;
+/// Kills a process that this or an earlier command started, and collects its status if it is a child.
+pub(super) fn kill_started(pid: i32, folder: &Path) {
+    if pid != 0 {
+        kill_all(&[pid], folder);
+        let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
     }
-    let deadline = Instant::now() + timeout;
-    let pid = Pid::from_raw(pid);
-    loop {
-        match nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG)) {
-            Ok(nix::sys::wait::WaitStatus::StillAlive) if Instant::now() < deadline => {
-                std::thread::sleep(Duration::from_millis(5))
-            }
-            // The process has exited, or an earlier command started it.
-            _ => return,
-        }
+}
+
+/// Kills those of the processes that belong to `folder`, and waits until they have released their ports and locks.
+pub(super) fn kill_all(pids: &[i32], folder: &Path) {
+    let killed = Vec::from_iter(pids.iter().filter(|&&pid| kill(pid, folder)));
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while !killed.iter().all(|&&pid| has_exited(pid)) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// A process loses its command line before it closes its files, and is a zombie before its last thread has exited.
+fn has_exited(pid: i32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok();
+    status.is_none_or(|it| it.contains("\nState:\tZ") && it.contains("\nThreads:\t1\n"))
 }
 
 /// Baton's programs: nothing else is ever killed.
@@ -81,7 +87,7 @@ const PROGRAMS: [&str; 3] = ["clusterd", "vmm", "storage-broker"];
 
 /// Kills a process if it is one of Baton's and belongs to `folder`, and returns whether it was. A pidfd is opened
 /// before the check, so the signal cannot reach a process that reuses the PID.
-pub(super) fn kill(pid: i32, folder: &Path) -> bool {
+fn kill(pid: i32, folder: &Path) -> bool {
     let Some(held) = rustix::process::Pid::from_raw(pid)
         .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {
@@ -186,6 +192,27 @@ mod tests {
             std::os::unix::process::ExitStatusExt::signal(&ended),
             Some(9)
         );
+    }
+
+    #[test]
+    fn killed_program_of_an_earlier_command_has_closed_its_files() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let program = folder.path().join("clusterd");
+        std::os::unix::fs::symlink("/bin/sleep", &program).expect("a program");
+        for _ in 0..20 {
+            let started = Command::new("sh")
+                .args(["-c", "\"$0\" 60 >/dev/null 2>&1 & echo $!"])
+                .arg(&program)
+                .output()
+                .expect("a shell");
+            let pid = String::from_utf8_lossy(&started.stdout).trim().parse();
+            let pid: i32 = pid.expect("a pid");
+            kill_started(pid, folder.path());
+            let files = fs::read_dir(format!("/proc/{pid}/fd"))
+                .into_iter()
+                .flatten();
+            assert_eq!(files.flatten().count(), 0);
+        }
     }
 
     #[test]
