@@ -98,9 +98,7 @@ async fn guest_is_resumable_once_qemu_has_left_its_cancelled_switchover() {
     guest.sending.send_replace(true);
     assert!(futures::FutureExt::now_or_never(guest.wait_until_resumable()).is_none());
     writeln!(peer, "{}", json!({ "event": "RESUME" })).unwrap();
-    tokio::time::timeout(LONG, guest.wait_until_resumable())
-        .await
-        .unwrap();
+    until(|| futures::FutureExt::now_or_never(guest.wait_until_resumable()).is_some());
 }
 
 #[tokio::test]
