@@ -1,11 +1,12 @@
 //! Tracks whether a quorum confirmed the replies that this process received, and collects their warnings.
 //!
 //! A node without a quorum answers from its last known state. On request, it marks such a reply with the time of its
-//! last quorum.
+//! last quorum. A command that polls can outlast the lapse, so a confirmed reply replaces earlier ones to the same call.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use host_util::lock::MutexExt;
@@ -14,15 +15,23 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Error};
 
-const ALL_CONFIRMED: u64 = u64::MAX;
+const LAPSE: &str = "the node was without a quorum during this command; see: clusterctl status";
 
 static CONFIRMATION_REQUESTED: AtomicBool = AtomicBool::new(false);
-static LAST_QUORUM_MS: AtomicU64 = AtomicU64::new(ALL_CONFIRMED);
+/// The paths of the calls whose latest reply was unconfirmed, with the time of that node's last quorum.
+static UNCONFIRMED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Adds a warning to those that are printed when the command ends.
 pub(crate) fn warn(warning: String) {
     WARNINGS.locked().push(warning);
+}
+
+fn warn_once(warning: &str) {
+    let mut warnings = WARNINGS.locked();
+    if !warnings.iter().any(|known| known == warning) {
+        warnings.push(warning.to_owned());
+    }
 }
 
 /// The warnings since the last call, from replies and from this process.
@@ -40,15 +49,29 @@ pub(super) fn is_requested() -> bool {
 }
 
 /// Returns the last quorum time of the node that sent an unconfirmed reply, in ms since the Unix epoch, or `None` if
-/// all replies were confirmed.
+/// the latest reply to each call was confirmed.
 pub fn unconfirmed_since() -> Option<u64> {
-    Some(LAST_QUORUM_MS.load(Ordering::Relaxed)).filter(|ms| *ms != ALL_CONFIRMED)
+    UNCONFIRMED.locked().values().copied().min()
 }
 
 /// Reduces the unconfirmed replies so far to a warning, because the command's change is committed.
 pub(crate) fn accept_unconfirmed() {
-    if LAST_QUORUM_MS.swap(ALL_CONFIRMED, Ordering::Relaxed) != ALL_CONFIRMED {
-        warn("the node was without a quorum during this command; see: clusterctl status".into());
+    if !std::mem::take(&mut *UNCONFIRMED.locked()).is_empty() {
+        warn_once(LAPSE);
+    }
+}
+
+/// Records the headers of a reply to the call at `path`.
+fn record(path: String, headers: &http::HeaderMap) {
+    let header = |key: &str| headers.get(key).and_then(|it| it.to_str().ok());
+    let is_error = header("grpc-status").is_some_and(|code| code != "0");
+    if let Some(ms) = header(HEARD).and_then(|ms| ms.parse().ok()) {
+        UNCONFIRMED.locked().insert(path, ms);
+    } else if !is_error && UNCONFIRMED.locked().remove(&path).is_some() {
+        warn_once(LAPSE);
+    }
+    if let Some(warning) = header(proto::WARNING_KEY) {
+        warn_once(warning);
     }
 }
 
@@ -66,23 +89,11 @@ impl Service<http::Request<Body>> for QuorumChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let path = request.uri().path().to_owned();
         let answer = Service::call(&mut self.0, request);
         Box::pin(async move {
             let answer = answer.await?;
-            let heard = answer.headers().get(HEARD);
-            if let Some(ms) = heard.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
-                LAST_QUORUM_MS.store(ms, Ordering::Relaxed);
-            }
-            if let Some(warning) = answer
-                .headers()
-                .get(proto::WARNING_KEY)
-                .and_then(|it| it.to_str().ok())
-            {
-                let mut warnings = WARNINGS.locked();
-                if !warnings.iter().any(|known| known == warning) {
-                    warnings.push(warning.to_owned());
-                }
-            }
+            record(path, answer.headers());
             Ok(answer)
         })
     }
@@ -93,10 +104,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lapse_after_a_committed_change_is_only_a_warning() {
-        LAST_QUORUM_MS.store(1, Ordering::Relaxed);
+    fn a_lapse_is_only_a_warning_after_a_confirmed_repetition_or_a_committed_change() {
+        let reply = |path: &str, key: &'static str, value: u64| {
+            let header = (http::HeaderName::from_static(key), value.into());
+            record(path.into(), &http::HeaderMap::from_iter([header]));
+        };
+        reply("/NodeList", HEARD, 7);
+        reply("/Version", "grpc-status", 0);
+        reply("/NodeList", "grpc-status", 14);
+        assert_eq!(unconfirmed_since(), Some(7));
+
+        record("/NodeList".into(), &http::HeaderMap::new());
+        assert_eq!(unconfirmed_since(), None);
+        assert!(take_warnings().concat().contains(LAPSE));
+
+        reply("/NodeList", HEARD, 7);
         accept_unconfirmed();
         assert_eq!(unconfirmed_since(), None);
-        assert!(take_warnings().concat().contains("without a quorum"));
+        assert!(take_warnings().concat().contains(LAPSE));
     }
 }

@@ -3,11 +3,12 @@
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, Plan};
 use host_util::testing::wait_until;
+use proto::admin::NodeState;
 use serde_json::Value;
 use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl::CommandOutput;
 
-use super::followers;
+use super::{followers, wait_state};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_and_invalid_requests_change_nothing() -> anyhow::Result<()> {
@@ -107,6 +108,37 @@ async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
         Ok((cluster.ctl_at(&left, &["vm", "list"]).await?.code == 0).then_some(()))
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long field"]
+async fn a_command_that_outlasts_a_loss_of_quorum_succeeds() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    let directory = tempfile::tempdir()?;
+    let marker = directory.path().join("running");
+    let run = format!("touch {}; read line", marker.display());
+    let mut command = cluster.ctl_open(&["node", "maintain", "n3", "--run", &run])?;
+    wait_until("the drain", async || Ok(marker.exists().then_some(()))).await?;
+    cluster.local.kill_node(2);
+    wait_state(&cluster, "n3", NodeState::Lost).await?;
+    cluster.local.kill_node(1);
+    let is_unconfirmed = async || {
+        let output = cluster.ctl_at("n1", &["node", "list"]).await?;
+        Ok((output.code == 6).then_some(()))
+    };
+    wait_until("the end of the majority", is_unconfirmed).await?;
+
+    // The command now polls for n3. Each of these reads takes as long as one poll.
+    let mut input = command.stdin.take().context("no standard input")?;
+    tokio::io::AsyncWriteExt::write_all(&mut input, b"\n").await?;
+    for _ in 0..3 {
+        cluster.ctl_at("n1", &["node", "list"]).await?.ended(6)?;
+    }
+    cluster.local.start_node(1)?;
+    cluster.local.start_node(2)?;
+    let status = command.wait().await?;
+    ensure!(status.success(), "{status}");
+    wait_state(&cluster, "n3", NodeState::Up).await
 }
 
 async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::Result<()> {
