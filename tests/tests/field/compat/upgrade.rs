@@ -33,6 +33,8 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
         ..Setup::new(3, Leases::Standard)
     })
     .await?;
+    // On a slow host, the balancer would move the busy guests before the test does.
+    cluster.does("cluster set balance_auto=false").await?;
     cluster.import_worker().await?;
     cluster
         .does(&format!(
