@@ -199,6 +199,7 @@ const PRODUCT: &[&str] = &[
     "tests/guests",
     "tests/servers",
     "tests/src",
+    ":!tests/src/bin/bench",
     "vmm",
 ];
 const END_TO_END: &[&[&str]] = &[PRODUCT, &["tests/tests"]];
