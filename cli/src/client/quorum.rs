@@ -1,9 +1,8 @@
 //! Tracks whether a quorum confirmed the replies that this process received, and collects their warnings.
 //!
 //! A node without a quorum answers from its last known state. On request, it marks such a reply with the time of its
-//! last quorum. A command that polls can outlast the lapse, so a confirmed reply replaces earlier ones to the same call.
+//! last quorum. A later confirmed reply does not clear the mark, because the command may have acted on the earlier one.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,8 +17,7 @@ use tonic::transport::{Channel, Error};
 const LAPSE: &str = "the node was without a quorum during this command; see: clusterctl status";
 
 static CONFIRMATION_REQUESTED: AtomicBool = AtomicBool::new(false);
-/// The paths of the calls whose latest reply was unconfirmed, with the time of that node's last quorum.
-static UNCONFIRMED: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
+static LAST_QUORUM_MS: Mutex<Option<u64>> = Mutex::new(None);
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Adds a warning to those that are printed when the command ends.
@@ -49,26 +47,23 @@ pub(super) fn is_requested() -> bool {
 }
 
 /// Returns the last quorum time of the node that sent an unconfirmed reply, in ms since the Unix epoch, or `None` if
-/// the latest reply to each call was confirmed.
+/// all replies were confirmed.
 pub fn unconfirmed_since() -> Option<u64> {
-    UNCONFIRMED.locked().values().copied().min()
+    *LAST_QUORUM_MS.locked()
 }
 
 /// Reduces the unconfirmed replies so far to a warning, because the command's change is committed.
 pub(crate) fn accept_unconfirmed() {
-    if !std::mem::take(&mut *UNCONFIRMED.locked()).is_empty() {
+    if LAST_QUORUM_MS.locked().take().is_some() {
         warn_once(LAPSE);
     }
 }
 
-/// Records the headers of a reply to the call at `path`.
-fn record(path: String, headers: &http::HeaderMap) {
+/// Records the headers of a reply.
+fn record(headers: &http::HeaderMap) {
     let header = |key: &str| headers.get(key).and_then(|it| it.to_str().ok());
-    let is_error = header("grpc-status").is_some_and(|code| code != "0");
     if let Some(ms) = header(HEARD).and_then(|ms| ms.parse().ok()) {
-        UNCONFIRMED.locked().insert(path, ms);
-    } else if !is_error && UNCONFIRMED.locked().remove(&path).is_some() {
-        warn_once(LAPSE);
+        *LAST_QUORUM_MS.locked() = Some(ms);
     }
     if let Some(warning) = header(proto::WARNING_KEY) {
         warn_once(warning);
@@ -89,11 +84,10 @@ impl Service<http::Request<Body>> for QuorumChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let path = request.uri().path().to_owned();
         let answer = Service::call(&mut self.0, request);
         Box::pin(async move {
             let answer = answer.await?;
-            record(path, answer.headers());
+            record(answer.headers());
             Ok(answer)
         })
     }
@@ -104,21 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lapse_is_only_a_warning_after_a_confirmed_repetition_or_a_committed_change() {
-        let reply = |path: &str, key: &'static str, value: u64| {
-            let header = (http::HeaderName::from_static(key), value.into());
-            record(path.into(), &http::HeaderMap::from_iter([header]));
-        };
-        reply("/NodeList", HEARD, 7);
-        reply("/Version", "grpc-status", 0);
-        reply("/NodeList", "grpc-status", 14);
+    fn a_lapse_outlasts_confirmed_replies_until_it_is_accepted() {
+        let heard = (http::HeaderName::from_static(HEARD), 7.into());
+        record(&http::HeaderMap::from_iter([heard]));
+        record(&http::HeaderMap::new());
         assert_eq!(unconfirmed_since(), Some(7));
 
-        record("/NodeList".into(), &http::HeaderMap::new());
-        assert_eq!(unconfirmed_since(), None);
-        assert!(take_warnings().concat().contains(LAPSE));
-
-        reply("/NodeList", HEARD, 7);
         accept_unconfirmed();
         assert_eq!(unconfirmed_since(), None);
         assert!(take_warnings().concat().contains(LAPSE));

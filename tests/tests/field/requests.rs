@@ -3,10 +3,13 @@
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, Plan};
 use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::admin::NodeState;
 use serde_json::Value;
 use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl::CommandOutput;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{followers, wait_state};
 
@@ -112,7 +115,7 @@ async fn reads_without_a_quorum_are_marked_stale() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long tier: .ci/long field"]
-async fn a_command_that_outlasts_a_loss_of_quorum_succeeds() -> anyhow::Result<()> {
+async fn maintenance_outlasts_a_loss_of_quorum() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let directory = tempfile::tempdir()?;
     let marker = directory.path().join("running");
@@ -122,15 +125,11 @@ async fn a_command_that_outlasts_a_loss_of_quorum_succeeds() -> anyhow::Result<(
     cluster.local.kill_node(2);
     wait_state(&cluster, "n3", NodeState::Lost).await?;
     cluster.local.kill_node(1);
-    let is_unconfirmed = async || {
-        let output = cluster.ctl_at("n1", &["node", "list"]).await?;
-        Ok((output.code == 6).then_some(()))
-    };
-    wait_until("the end of the majority", is_unconfirmed).await?;
+    wait_for_exit_code(&cluster, 6).await?;
 
     // The command now polls for n3. Each of these reads takes as long as one poll.
     let mut input = command.stdin.take().context("no standard input")?;
-    tokio::io::AsyncWriteExt::write_all(&mut input, b"\n").await?;
+    input.write_all(b"\n").await?;
     for _ in 0..3 {
         cluster.ctl_at("n1", &["node", "list"]).await?.ended(6)?;
     }
@@ -139,6 +138,40 @@ async fn a_command_that_outlasts_a_loss_of_quorum_succeeds() -> anyhow::Result<(
     let status = command.wait().await?;
     ensure!(status.success(), "{status}");
     wait_state(&cluster, "n3", NodeState::Up).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: .ci/long field"]
+async fn stale_output_is_reported_after_the_quorum_returns() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
+    for vm in ["a", "b", "c"] {
+        cluster.does(&format!("vm create {vm} --no-start")).await?;
+    }
+    cluster.local.kill_node(1);
+    cluster.local.kill_node(2);
+    wait_for_exit_code(&cluster, 6).await?;
+
+    // The command shows the first VM without a quorum, and the last with one.
+    let mut command = cluster.ctl_open(&["vm", "each", "--vm", "a,b,c", "--", "show"])?;
+    let pid = Pid::from_raw(command.id().context("no process")?.try_into()?);
+    let output = command.stdout.as_mut().context("no standard output")?;
+    output.read_u8().await?;
+    kill(pid, Signal::SIGSTOP)?;
+    cluster.local.start_node(1)?;
+    wait_for_exit_code(&cluster, 0).await?;
+    kill(pid, Signal::SIGCONT)?;
+    let output = command.wait_with_output().await?;
+    ensure!(output.status.code() == Some(6), "{output:?}");
+    Ok(())
+}
+
+/// Waits until a read from n1 exits with `code`.
+async fn wait_for_exit_code(cluster: &TestCluster, code: i32) -> anyhow::Result<()> {
+    wait_until("the quorum's change", async || {
+        let output = cluster.ctl_at("n1", &["node", "list"]).await?;
+        Ok((output.code == code).then_some(()))
+    })
+    .await
 }
 
 async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::Result<()> {

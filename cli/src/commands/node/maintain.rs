@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::drain::{DrainOptions, preview, warn, watch_drain};
 use super::drain_text::{drain_line, plan_text};
 use super::{list, named, storage_wait};
-use crate::client::{CliError, Connection, Server};
+use crate::client::{self, CliError, Connection, Server};
 use crate::{Context, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -67,6 +67,7 @@ pub(super) async fn run(c: &Context, args: MaintainArgs) -> Result<ExitCode, Cli
     let mut connection = c.connect().await?;
     connection.require_scheduler().await?;
     let mut nodes = list(&mut connection).await?;
+    let is_selection_confirmed = client::unconfirmed_since().is_none();
     nodes.sort_by_key(|node| node.leader);
     let names = if args.all {
         nodes.iter().map(|node| node.name.clone()).collect()
@@ -95,6 +96,11 @@ pub(super) async fn run(c: &Context, args: MaintainArgs) -> Result<ExitCode, Cli
                 .await
                 .map_err(|error| stopped(error, &names[at..]))?,
         );
+    }
+    // A reboot can interrupt the quorum of the node that answers. One more read shows whether it has returned.
+    if is_selection_confirmed && client::unconfirmed_since().is_some() {
+        client::accept_unconfirmed();
+        list(&mut connection).await?;
     }
     c.print(&done, format!("✔ maintained {}", names.join(", ")))
 }
@@ -323,7 +329,7 @@ impl Maintenance<'_> {
                     Err(error) if error.is_connection_error() => {
                         drop(connection.open_again().await)
                     }
-                    Err(error) if error.exit_code() == crate::client::exit::NO_QUORUM => {}
+                    Err(error) if error.exit_code() == client::exit::NO_QUORUM => {}
                     Err(error) => return Err(error),
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
