@@ -7,6 +7,8 @@ use anyhow::{Context, ensure};
 use clusterctl::client::Connection;
 use clusterctl::local::Member;
 use host_util::testing::wait_until;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::admin::{NodeJoinRequest, NodeState};
 use tests::cluster::{Leases, Setup, TestCluster};
 use tests::ctl;
@@ -324,7 +326,7 @@ async fn node_is_reachable_over_ipv6() -> anyhow::Result<()> {
         let refused = ctl::run("clusterd", &[&arguments[..], &advertise].concat()).await?;
         ensure!(refused.refuses_with(&["advertise", &wrong]), "{refused:?}");
     }
-    let _clusterd = tokio::process::Command::new(clusterctl::local::program("clusterd")?)
+    let mut daemon = tokio::process::Command::new(clusterctl::local::program("clusterd")?)
         .args(["--config", "/dev/null"])
         .args(with(&listen))
         .kill_on_drop(true)
@@ -351,6 +353,11 @@ async fn node_is_reachable_over_ipv6() -> anyhow::Result<()> {
     ensure!(listed.out.contains(&listen), "{listed:?}");
     let unclear = ctl::run("clusterctl", &["-s", &format!("::1:{port}"), "status"]).await?;
     ensure!(unclear.refuses_with(&["[fd00::11]"]), "{unclear:?}");
+    // The storage broker outlives its daemon.
+    daemon.kill().await?;
+    for pid in clusterctl::local::processes_of(folder.path()) {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
     Ok(())
 }
 
