@@ -298,11 +298,19 @@ impl Monitor {
             return Err(CallRejected::OtherMonitor);
         }
         self.lock().routes = Some(routes.clone());
-        self.machine.take_ways(routes);
-        for disk in self.machine.current_disks() {
-            disk.take_ways(routes);
-        }
+        self.apply_routes();
         Ok(())
+    }
+
+    /// Gives the latest routes to all files in use. Call it after adding a file, which misses updates until then.
+    fn apply_routes(&self) {
+        // The lock keeps older routes from overtaking newer ones.
+        if let Some(routes) = &self.lock().routes {
+            self.machine.take_ways(routes);
+            for disk in self.machine.current_disks() {
+                disk.take_ways(routes);
+            }
+        }
     }
 
     /// Closes the gate and applies `event` immediately, without taking the `operation` lock.

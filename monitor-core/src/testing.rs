@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cluster_model::SnapshotKind;
 use cluster_model::ids::{MigrationId, Token, VmId};
 use cluster_model::replicated::state::OnEnd;
 use migration_core::{
@@ -73,6 +74,9 @@ impl Guest for FakeGuest {
 #[derive(Debug)]
 pub struct FakeDisk {
     held: AtomicBool,
+    size_bytes: u64,
+    /// Whether it has received storage routes.
+    pub has_routes: AtomicBool,
     pub status: watch::Sender<DiskStatus>,
     /// While it is set, draining waits.
     pub busy: watch::Sender<bool>,
@@ -86,6 +90,8 @@ impl Default for FakeDisk {
         };
         FakeDisk {
             held: AtomicBool::new(false),
+            size_bytes: 0,
+            has_routes: AtomicBool::new(false),
             status: watch::Sender::new(status),
             busy: watch::Sender::new(false),
         }
@@ -95,7 +101,11 @@ impl Default for FakeDisk {
 #[async_trait]
 impl Disk for FakeDisk {
     fn size_bytes(&self) -> u64 {
-        0
+        self.size_bytes
+    }
+
+    fn take_ways(&self, _: &StorageRoutes) {
+        self.has_routes.store(true, Ordering::SeqCst);
     }
 
     async fn read(&self, _: u64, _: u32) -> Result<Bytes, DiskError> {
@@ -232,6 +242,10 @@ pub struct FakeMachine {
     console: Arc<Console>,
     pub guest: Arc<FakeGuest>,
     pub disk: Arc<FakeDisk>,
+    /// The file of any snapshot with contents.
+    pub snapshot_file: Arc<FakeDisk>,
+    /// Stands for the files other than disks.
+    pub medium: FakeDisk,
     pub memory: FakeMemory,
     /// The number of network announcements.
     pub announced: watch::Sender<u32>,
@@ -256,7 +270,11 @@ impl Hypervisor for FakeMachine {
         _: Token,
         _: Option<&StorageRoutes>,
     ) -> Result<Arc<dyn Disk>, HostError> {
-        Err("this machine's disk has no volume".into())
+        Ok(self.snapshot_file.clone())
+    }
+
+    fn take_ways(&self, routes: &StorageRoutes) {
+        self.medium.take_ways(routes);
     }
 
     fn console(&self) -> &Arc<Console> {
@@ -362,6 +380,11 @@ pub fn monitor(config: MonitorConfig) -> (Arc<Monitor>, Arc<FakeMachine>) {
         console: Arc::default(),
         guest,
         disk,
+        snapshot_file: Arc::new(FakeDisk {
+            size_bytes: SnapshotKind::Contents.file_bytes(0),
+            ..FakeDisk::default()
+        }),
+        medium: FakeDisk::default(),
         memory: FakeMemory(Arc::new(Mutex::new(vec![0; PAGES * PAGE_SIZE]))),
         announced: watch::Sender::new(0),
         cannot_reset: AtomicBool::new(false),

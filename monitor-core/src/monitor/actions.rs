@@ -40,6 +40,7 @@ impl Monitor {
         self.require_running()?;
         // This may wait for a server, so it runs outside the `operation` lock, which a thaw needs.
         let attended = self.machine.attend(wanted).await;
+        self.apply_routes();
         self.lock().unapplied = attended
             .err()
             .map(|error| format!("the running VM differs from its definition: {error}"));

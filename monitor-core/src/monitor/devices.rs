@@ -147,14 +147,12 @@ impl Monitor {
             let nic = nic.ok_or_else(|| PlugError::Refused("no such device".into()))?;
             return hotplug.insert_nic(nic).map_err(PlugError::Refused);
         };
-        if let Some(routes) = &self.lock().routes {
-            disk.take_ways(routes);
-        }
         if let Some(allocation) = disk.allocation() {
             allocation.maintain();
         }
         let inserted = hotplug.insert_disk(number, config, disk.clone());
         inserted.map_err(PlugError::Refused)?;
+        self.apply_routes();
         self.machine.gate().add_disk(disk.clone());
         self.watch_disk(&disk);
         Ok(())

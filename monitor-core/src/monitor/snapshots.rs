@@ -185,7 +185,7 @@ impl Monitor {
         let operation = self.operation.lock().await;
         self.check_call(token, Some(nonce), true)?;
         let has_taken = |before: SnapshotId| self.snapshots().iter().any(|id| *id >= before.0);
-        let routes = {
+        {
             let mut state = self.lock();
             if entry < state.disk_config_entry
                 || before.is_some_and(has_taken)
@@ -194,15 +194,11 @@ impl Monitor {
                 return Err(SnapshotError::Late);
             }
             state.disk_config_entry = entry;
-            state.routes.clone()
-        };
+        }
         for (index, older, retired) in resumed {
-            if let Some(routes) = &routes {
-                let files = retired.iter().chain([&older]);
-                files.for_each(|file| file.take_ways(routes));
-            }
             disks[index].cow_disk().resume(older, retired);
         }
+        self.apply_routes();
         // Until a newer snapshot has taken over, `retired` does not describe the current one.
         if older.map(|older| older.id) == current() {
             let ids: Vec<SnapshotId> = retired.iter().map(|it| it.id).collect();
@@ -335,10 +331,6 @@ impl Monitor {
             tracing::info!(?ids, "updated the active snapshots");
             return Ok(());
         }
-        // The storage routes may have changed since the files were opened.
-        if let Some(routes) = &self.lock().routes {
-            new.iter().flatten().for_each(|file| file.take_ways(routes));
-        }
         match phase {
             // The VM has migrated here and does not run yet.
             Phase::Complete => {
@@ -349,6 +341,7 @@ impl Monitor {
             Phase::Running => self.activate_snapshots(&ids, new).await?,
             _ => return Err(SnapshotError::NotRunning(phase)),
         }
+        self.apply_routes();
         self.lock().quiesce = quiesce;
         tracing::info!(?ids, "updated the active snapshots");
         Ok(())

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use cluster_model::ids::{LogIndex, VmId};
+use cluster_model::SnapshotKind;
+use cluster_model::ids::{LogIndex, SnapshotId, VmId};
 use cluster_model::replicated::state::{OnEnd, OneShotPowerAction, PowerAction};
 use host_util::testing::PATIENCE;
 use proto::machine_file::MachineWishes;
@@ -14,6 +15,7 @@ use crate::permit::Offered;
 use crate::testing::{self, FakeMachine, TOKEN, VM, config};
 
 use super::events::REBOOTS_MAX;
+use super::snapshots::ActiveSnapshot;
 use super::*;
 
 /// A lease that no test outlives.
@@ -285,6 +287,40 @@ async fn an_unapplied_change_is_reported_until_it_applies() {
         .await
         .expect("heard");
     assert_eq!(monitor.status().could_not, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_follows_routes_that_arrive_while_it_waits_for_writes() {
+    let (monitor, machine) = running().await;
+    let disks = monitor.machine.current_disks();
+    let writes = disks[0].cow_disk().pause_writes().await.unwrap();
+    let wanted = [ActiveSnapshot {
+        id: SnapshotId(1),
+        keeps: SnapshotKind::Contents,
+        files: vec!["disk.snap".into()],
+        memory: false,
+    }];
+    let mut kept = std::pin::pin!(monitor.keep_snapshots((TOKEN, monitor.nonce), 1, &wanted, &[]));
+    assert!(futures::poll!(&mut kept).is_pending());
+    monitor
+        .take_ways(monitor.nonce, &StorageRoutes::new())
+        .unwrap();
+    drop(writes);
+    kept.await.unwrap();
+    assert!(machine.snapshot_file.has_routes.load(Ordering::SeqCst));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_medium_follows_earlier_routes() {
+    let (monitor, machine) = running().await;
+    monitor
+        .take_ways(monitor.nonce, &StorageRoutes::new())
+        .unwrap();
+    machine.medium.has_routes.store(false, Ordering::SeqCst);
+    tell(&monitor, requests(PowerAction::Reset, 1))
+        .await
+        .unwrap();
+    assert!(machine.medium.has_routes.load(Ordering::SeqCst));
 }
 
 #[tokio::test(flavor = "multi_thread")]

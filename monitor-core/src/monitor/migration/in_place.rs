@@ -143,7 +143,7 @@ impl Monitor {
 
     /// Continues with the copies if they are the VM's disks now. The VM is quiet, and its disks are held.
     pub(in crate::monitor) fn switch_to_copies(&self, devices: &MachineDevices) {
-        let (copies, routes) = {
+        let copies = {
             let mut state = self.lock();
             let is_listed = |copy: &DiskCopy| {
                 let listed = devices.disks.get(copy.number);
@@ -152,7 +152,7 @@ impl Monitor {
             if state.disk_copies.is_empty() || !state.disk_copies.iter().all(is_listed) {
                 return;
             }
-            (std::mem::take(&mut state.disk_copies), state.routes.clone())
+            std::mem::take(&mut state.disk_copies)
         };
         let disks = self.machine.current_disks();
         // Change trackers do not move on their own, and are then dropped from every disk.
@@ -180,13 +180,11 @@ impl Monitor {
                 SnapshotWriter::new(snapshot.id, snapshot.keeps, file, disk_bytes)
             });
             disk.cow_disk().replace_files(copy.file, writers.collect());
-            if let Some(routes) = &routes {
-                disk.take_ways(routes);
-            }
             if let Some(files) = self.machine.disk_files() {
                 files.relocate(copy.number, &copy.config);
             }
         }
+        self.apply_routes();
         tracing::info!("switched to the copies of the disks");
     }
 }
