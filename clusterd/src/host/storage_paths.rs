@@ -116,7 +116,7 @@ struct PathReconciler {
     dialer: Dialer,
     /// Whether the broker may still be admitting clients.
     is_relaying: bool,
-    /// The paths last sent to each monitor, by nonce. Other monitors still use those of their configuration.
+    /// The paths that each monitor is known to have, by nonce.
     sent: HashMap<u64, Vec<Way>>,
 }
 
@@ -213,7 +213,7 @@ impl PathReconciler {
                 .iter()
                 .filter(|(volume, _)| state.may_know_route(monitor.vm(), *volume));
             let routes: Vec<Way> = routes.map(|(_, route)| route.clone()).collect();
-            if self.sent.get(nonce) == Some(&routes) {
+            if !begin_update(&mut self.sent, *nonce, &routes) {
                 continue;
             }
             let (nonce, monitor) = (*nonce, monitor.clone());
@@ -238,5 +238,27 @@ impl PathReconciler {
             }
         }
         all
+    }
+}
+
+/// Returns whether a monitor needs `routes`, and then forgets its old ones: a call that fails may still take effect.
+fn begin_update(sent: &mut HashMap<u64, Vec<Way>>, nonce: u64, routes: &[Way]) -> bool {
+    let is_needed = sent.get(&nonce).is_none_or(|known| known != routes);
+    if is_needed {
+        sent.remove(&nonce);
+    }
+    is_needed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_paths_are_sent_again_after_an_unanswered_update() {
+        let mut sent = HashMap::from([(1, Vec::new())]);
+        assert!(!begin_update(&mut sent, 1, &[]));
+        assert!(begin_update(&mut sent, 1, &[Way::default()]));
+        assert!(begin_update(&mut sent, 1, &[]));
     }
 }
