@@ -39,7 +39,7 @@ pub use snapshots::{ActiveSnapshot, SnapshotError};
 pub use status::wire_phase;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use cluster_model::ids::{LogIndex, MigrationId, SnapshotId, Token};
@@ -106,6 +106,8 @@ struct State {
     refused_device: Option<(LogIndex, String)>,
     /// The storage routes, once `clusterd` has sent any.
     routes: Option<StorageRoutes>,
+    /// The snapshot files opened since the start. They need the routes even while no disk uses them.
+    opened_files: Vec<Weak<dyn Disk>>,
     /// The log index behind the latest snapshot or device request. Older requests are rejected.
     disk_config_entry: u64,
     /// The snapshot whose memory is being saved. `saved` is the last one that succeeded.
@@ -179,6 +181,7 @@ impl Monitor {
             disk_copies: Vec::new(),
             refused_device: None,
             routes: None,
+            opened_files: Vec::new(),
             disk_config_entry: 0,
             saving: None,
             saved: None,
@@ -305,11 +308,14 @@ impl Monitor {
     /// Gives the latest routes to all files in use. Call it after adding a file, which misses updates until then.
     fn apply_routes(&self) {
         // The lock keeps older routes from overtaking newer ones.
-        if let Some(routes) = &self.lock().routes {
-            self.machine.take_ways(routes);
-            for disk in self.machine.current_disks() {
-                disk.take_ways(routes);
-            }
+        let state = self.lock();
+        let Some(routes) = &state.routes else { return };
+        self.machine.take_ways(routes);
+        for disk in self.machine.current_disks() {
+            disk.take_ways(routes);
+        }
+        for file in state.opened_files.iter().filter_map(Weak::upgrade) {
+            file.take_ways(routes);
         }
     }
 

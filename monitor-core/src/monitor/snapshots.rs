@@ -198,7 +198,6 @@ impl Monitor {
         for (index, older, retired) in resumed {
             disks[index].cow_disk().resume(older, retired);
         }
-        self.apply_routes();
         // Until a newer snapshot has taken over, `retired` does not describe the current one.
         if older.map(|older| older.id) == current() {
             let ids: Vec<SnapshotId> = retired.iter().map(|it| it.id).collect();
@@ -341,7 +340,6 @@ impl Monitor {
             Phase::Running => self.activate_snapshots(&ids, new).await?,
             _ => return Err(SnapshotError::NotRunning(phase)),
         }
-        self.apply_routes();
         self.lock().quiesce = quiesce;
         tracing::info!(?ids, "updated the active snapshots");
         Ok(())
@@ -377,10 +375,17 @@ impl Monitor {
         let opened = self
             .machine
             .open_snapshot(disk, path, token, routes.as_ref());
-        opened.await.map_err(|source| SnapshotError::Open {
+        let file = opened.await.map_err(|source| SnapshotError::Open {
             path: path.to_owned(),
             source,
-        })
+        })?;
+        {
+            let files = &mut self.lock().opened_files;
+            files.retain(|file| file.strong_count() > 0);
+            files.push(Arc::downgrade(&file));
+        }
+        self.apply_routes();
+        Ok(file)
     }
 
     /// A merge may have truncated the file, so its size is not checked.

@@ -311,6 +311,16 @@ async fn a_snapshot_follows_routes_that_arrive_while_it_waits_for_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_file_that_no_disk_uses_follows_the_routes() {
+    let (monitor, machine) = running().await;
+    let _file = monitor.open_file(0, "disk.snap", TOKEN).await.unwrap();
+    monitor
+        .take_ways(monitor.nonce, &StorageRoutes::new())
+        .unwrap();
+    assert!(machine.snapshot_file.has_routes.load(Ordering::SeqCst));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_medium_follows_earlier_routes() {
     let (monitor, machine) = running().await;
     monitor
