@@ -1,5 +1,5 @@
 //! Measures migration downtime under Baton and plain QEMU, from the timestamp of the source's STOP event to that of the
-//! destination's RESUME. Baton's monitors read these timestamps themselves. Both disks are on one nfs-ganesha export.
+//! destination's RESUME. Baton's monitors read these timestamps themselves. Both disks are on one nfs-ganesha server.
 //!
 //! Baton makes QEMU omit its description of the device state. `downtime_excess_same_settings_ms` compares it with a
 //! plain QEMU that does so too, which leaves the cost of Baton's control path.
@@ -40,6 +40,8 @@ pub async fn measure(result: &mut figures::Result, migrations: u32) -> anyhow::R
     let (mut server, export) = crate::setup::ganesha(folder.path())?;
     server.start()?;
     let ours = BatonVm::start(&pc::worker_image()?, "--memory 256", Some(&server.url())).await?;
+    // Baton lists its own export, so the server would cache the new file there before it has its owner.
+    let export = export.with_file_name("second");
     let twin = PlainQemu::with_disk(&ours, Some(&export)).await?;
     let ((), mut machine) = tokio::try_join!(ours.wait_for(pc::READY), twin.boot(PROMPT))?;
     // A guest that works takes a CPU from the one that is measured, so the other is paused.
