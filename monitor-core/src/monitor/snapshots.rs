@@ -243,14 +243,14 @@ impl Monitor {
         self.notify();
     }
 
-    async fn save_memory(&self, snapshot: &ActiveSnapshot, token: Token) -> Result<(), HostError> {
+    pub(super) async fn save_memory(
+        &self,
+        snapshot: &ActiveSnapshot,
+        token: Token,
+    ) -> Result<(), HostError> {
         let path = snapshot.files.get(self.machine.current_disks().len());
         let path = path.ok_or("no memory file was specified")?;
-        let routes = self.lock().routes.clone();
-        let file = self
-            .machine
-            .open_snapshot(0, path, token, routes.as_ref())
-            .await?;
+        let file = self.open_file(0, path, token).await?;
         self.machine
             .gate()
             .set_standstill(PauseReason::Saving, true)?;

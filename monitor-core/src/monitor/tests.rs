@@ -321,6 +321,23 @@ async fn a_snapshot_file_that_no_disk_uses_follows_the_routes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_memory_file_follows_the_routes() {
+    let (monitor, machine) = running().await;
+    monitor
+        .take_ways(monitor.nonce, &StorageRoutes::new())
+        .unwrap();
+    let snapshot = ActiveSnapshot {
+        id: SnapshotId(1),
+        keeps: SnapshotKind::Contents,
+        files: vec!["disk.snap".into(), "memory.snap".into()],
+        memory: true,
+    };
+    // The fake machine cannot save its memory, but the file is opened first.
+    monitor.save_memory(&snapshot, TOKEN).await.unwrap_err();
+    assert!(machine.snapshot_file.has_routes.load(Ordering::SeqCst));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_medium_follows_earlier_routes() {
     let (monitor, machine) = running().await;
     monitor

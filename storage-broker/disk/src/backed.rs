@@ -16,7 +16,7 @@ mod source;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -71,6 +71,8 @@ struct Inner {
     file: Arc<dyn Disk>,
     /// `None` once the file is complete.
     source: Mutex<Option<Arc<Source>>>,
+    /// Outlives `source` while a request still uses the image or the map.
+    used_source: Weak<Source>,
     /// Without ownership, the map is never written.
     is_owner: bool,
     /// A guest's write to missing blocks holds this lock shared, so that a flush can wait for it.
@@ -124,10 +126,11 @@ impl BackedDisk {
         }
         let watches = [file.watch(), backing.map.watch(), backing.image.watch()];
         let status = watch::Sender::new(file.watch().borrow().clone());
-        let source = Source::new(file.clone(), backing, is_owner);
+        let source = Arc::new(Source::new(file.clone(), backing, is_owner));
         let inner = Arc::new(Inner {
             file,
-            source: Mutex::new(Some(Arc::new(source))),
+            used_source: Arc::downgrade(&source),
+            source: Mutex::new(Some(source)),
             is_owner,
             first_writes: Arc::default(),
             next_block: tokio::sync::Mutex::new(0),
@@ -428,7 +431,7 @@ impl Disk for BackedDisk {
 
     fn take_ways(&self, routes: &StorageRoutes) {
         self.inner.file.take_ways(routes);
-        if let Some(source) = self.inner.source() {
+        if let Some(source) = self.inner.used_source.upgrade() {
             source.map.file.take_ways(routes);
             source.image.take_ways(routes);
         }

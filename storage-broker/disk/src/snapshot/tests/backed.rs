@@ -9,7 +9,7 @@ use rand::Rng;
 
 use super::storage::{self, Handle, Storage, Write, pass};
 use crate::backed::{BackedDisk, BackingFiles, FillProgress};
-use crate::disk::Disk;
+use crate::disk::{Disk, StorageRoutes};
 
 const BLOCK: usize = 64 << 10;
 const SECTOR: usize = 512;
@@ -168,4 +168,18 @@ async fn nothing_is_written_after_a_drain() {
         let mut writes = storage.files.iter().flat_map(|file| &file.writes);
         assert!(writes.all(|write| write.stable <= drained_at), "{turns}");
     }
+}
+
+#[tokio::test]
+async fn a_read_that_outlasts_the_fill_still_gets_routes() {
+    let storage = storage_with_image(0);
+    let disk = open(&storage);
+    // This loads the map, so the next read waits for the image.
+    disk.read(0, SECTOR as u32).await.unwrap();
+    let mut read = disk.read(0, SECTOR as u32);
+    assert!(futures::poll!(&mut read).is_pending());
+    fill(&disk).await;
+    disk.take_ways(&StorageRoutes::new());
+    assert_eq!(storage.locked().files[IMAGE].route_updates, 1);
+    assert!(read.await.unwrap() == image()[..SECTOR]);
 }

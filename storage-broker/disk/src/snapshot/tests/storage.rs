@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::disk::{
     Disk, DiskError, DiskState, DiskStatistics, DiskStatus, DrainError, Drained, RekeyError,
+    StorageRoutes,
 };
 
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(super) struct Write {
 pub(super) struct File {
     pub(super) writes: Vec<Write>,
     pub(super) flushes: usize,
+    pub(super) route_updates: usize,
 }
 
 #[derive(Debug)]
@@ -185,6 +187,10 @@ impl Disk for Handle {
     }
 
     fn give_back(&self, _: bool) {}
+
+    fn take_ways(&self, _: &StorageRoutes) {
+        self.storage.locked().files[self.file].route_updates += 1;
+    }
 
     fn watch(&self) -> watch::Receiver<DiskStatus> {
         self.status.subscribe()
