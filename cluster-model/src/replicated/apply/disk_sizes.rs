@@ -136,6 +136,9 @@ impl ClusterState {
         if let Some(comparison) = comparison {
             self.adopt_backings(volume, &comparison.backings);
             self.forget_completed_backings(volume, &comparison.created);
+            for map in &comparison.deleted_maps {
+                self.leftovers.remove(&Leftover::key(volume, map));
+            }
         }
         let compared = (self.level >= COMPARED_RECORDS)
             .then(|| self.compare_records(entry, volume, comparison));

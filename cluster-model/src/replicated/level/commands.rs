@@ -108,7 +108,7 @@ levels! {
     }
     struct ActivityReport = AUDIT_DETAILS { activity, person, at_ms, repeats }
     struct Activity = AUDIT_DETAILS { actor, token, from, method, object, target = AUDIT_TARGETS, reason, refused }
-    struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed, backings = FILE_RECORDS }
+    struct Comparison = COMPARED_RECORDS { as_of, created, changed, unclaimed, backings = FILE_RECORDS, deleted_maps = FILE_RECORDS }
     enum VolumeChange {
         SetNodes { nodes } = FILE_RECORDS,
         SetServers { nodes } = VOLUME_SERVERS,

@@ -85,6 +85,9 @@ pub struct Comparison {
     /// The files that need another image than their records say, because a lost log has reused their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) backings: BTreeMap<String, super::Backing>,
+    /// The kept block maps that a lost log has deleted, because their disks are complete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) deleted_maps: BTreeSet<String>,
 }
 
 /// The contents of a volume, as a node has read them.

@@ -82,9 +82,29 @@ impl ClusterState {
             as_of: self.applied,
             created,
             backings,
+            deleted_maps: self.deleted_maps(volume, &listing.files, records),
             changed: changed.filter(|(_, it)| !it.is_empty()).collect(),
             unclaimed: unclaimed.map(|vm| vm.id).collect(),
         }
+    }
+
+    /// Lists the kept maps that are gone because their disks are complete. Attaching such a disk would adopt its map.
+    fn deleted_maps(
+        &self,
+        volume: VolumeId,
+        files: &ListedFiles,
+        records: &FileRecords,
+    ) -> BTreeSet<String> {
+        let is_complete = |map: &Leftover, disk: &str| {
+            let record = records.get(disk).filter(|it| it.since >= map.since);
+            record.is_some_and(|it| it.contents == Contents::Complete)
+        };
+        let kept = self.leftovers.values();
+        kept.filter(|it| self.level >= FILE_RECORDS && it.volume == volume && it.keep)
+            .filter(|it| !files.contains_key(&it.path))
+            .filter(|it| split_map_path(&it.path).is_some_and(|(disk, _)| is_complete(it, disk)))
+            .map(|it| it.path.clone())
+            .collect()
     }
 
     /// Returns the backing that a file needs according to its volume. `known` is the one in the log.

@@ -107,3 +107,35 @@ fn lost_map_is_given_up_only_for_a_stopped_vm() {
     world.done(forget);
     assert!(!is_backed(&world, vm));
 }
+
+#[test]
+fn recovery_forgets_the_deleted_map_of_a_completed_fill() {
+    let mut before = world_with_image();
+    let vm = create(&mut before, filled());
+    run(&mut before, vm);
+    let (map, backing) = (before.vm(vm).map_files().remove(0), backing_of(&before, vm));
+    before.done(report_filled(&before, vm, before.token(vm)));
+    settle(&mut before);
+    stop(&mut before, vm);
+    let complete = |since| Some(record_of(since, Contents::Complete));
+    for (level, listed, record, is_kept) in [
+        (5, None, complete(map.since), false),
+        (4, None, complete(map.since), true),
+        (5, Some(backing.digest.as_str()), complete(map.since), true),
+        (5, None, complete(Token(map.since.0 - 1)), true),
+        (5, None, None, true),
+    ] {
+        let mut world = before.clone();
+        world.state.level = level;
+        recover(&mut world, map.since, listed, record.clone());
+        let key = Leftover::key(map.volume, &map.path);
+        let found = world.state.leftovers.contains_key(&key);
+        assert_eq!(found, is_kept, "{level} {listed:?} {record:?}");
+        if !is_kept {
+            let keep_disks = true;
+            world.done(Command::DeleteVm { vm, keep_disks });
+            let vm = create(&mut world, DiskSource::Existing);
+            assert!(!is_backed(&world, vm));
+        }
+    }
+}
