@@ -31,6 +31,8 @@ export default defineConfig({
     target: "es2022",
     // The content security policy allows no inline scripts, and every supported browser preloads modules itself.
     modulePreload: { polyfill: false },
+    // Otherwise, what the shell shares with pages becomes dozens of files, whose styles precede the design system's.
+    rolldownOptions: { output: { codeSplitting: { groups: [{ name: "index", tags: ["$initial"] }] } } },
     license: { fileName: NOTICES },
     emptyOutDir: true,
     reportCompressedSize: false,

@@ -23,9 +23,13 @@ export interface Vm {
 }
 
 export class Cluster {
+  readonly directory: string;
   private addresses = new Map<string, string>();
 
-  private constructor(readonly directory: string) {}
+  // Node.js loads this file for the benchmark, and does not support parameter properties.
+  private constructor(directory: string) {
+    this.directory = directory;
+  }
 
   /** `config` is added to every node's clusterd.toml. It may depend on files in the cluster's directory. */
   static async start(config: (directory: string) => Promise<string>): Promise<Cluster> {

@@ -1,0 +1,1 @@
+export{t as CreateDialog}from"./dialog-CpGH1237.js";

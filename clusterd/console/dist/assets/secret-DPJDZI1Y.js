@@ -1,1 +1,0 @@
-import{a,N as r,aM as c,aB as s,aA as l}from"./index-CpV4a_bw.js";function g({title:e,label:n,secret:t,expiresAt:o,children:i}){return a(l,{title:e,children:[a(r,{tone:"warn",children:["Copy it now: it cannot be shown again.",o&&` It expires on ${c(o)}.`]}),a(s,{label:n,text:t}),i]})}export{g as S};
