@@ -43,7 +43,9 @@ fn main() -> ExitCode {
             "--crate-type",
             "bin",
         ])
-        .args(["--target", "x86_64-unknown-linux-gnu", "-D", "warnings"])
+        .args(["--target", "x86_64-unknown-linux-gnu"])
+        // A new compiler's warning must fail the lints, but not a user's build.
+        .args(cfg!(clippy).then_some("--deny=warnings"))
         .args(CODEGEN.iter().flat_map(|option| ["-C", option]))
         .args(
             LINKER

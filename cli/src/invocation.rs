@@ -44,15 +44,25 @@ impl Context {
     }
 
     /// Prints `value` as JSON or YAML, or `words` in text mode.
+    pub(crate) fn show(
+        &self,
+        value: &impl serde::Serialize,
+        words: impl std::fmt::Display,
+    ) -> Result<(), CliError> {
+        match self.output {
+            Format::Json => output::json(value)?,
+            Format::Table => output::text(words)?,
+        }
+        Ok(())
+    }
+
+    /// Ends a successful command with [`Self::show`].
     pub(crate) fn print(
         &self,
         value: &impl serde::Serialize,
         words: impl std::fmt::Display,
     ) -> Result<ExitCode, CliError> {
-        match self.output {
-            Format::Json => output::json(value)?,
-            Format::Table => output::text(words)?,
-        }
+        self.show(value, words)?;
         Ok(ExitCode::SUCCESS)
     }
 

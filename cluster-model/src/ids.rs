@@ -25,39 +25,48 @@ macro_rules! number {
 
 number!(
     /// A node's ID: the log index of the entry that added it. Never reused.
-    NodeId, "node-"
+    NodeId,
+    "node-"
 );
 number!(
     /// A VM's ID: the log index of the entry that created it. Never reused.
-    VmId, "vm-"
+    VmId,
+    "vm-"
 );
 number!(
     /// A migration's ID: the log index of the entry that created it.
-    MigrationId, "m-"
+    MigrationId,
+    "m-"
 );
 number!(
     /// A volume's ID: the log index of the entry that added it.
-    VolumeId, "vol-"
+    VolumeId,
+    "vol-"
 );
 number!(
     /// A disk's ID: the index of the entry that recorded it times [`DiskId::EACH`], plus its position in that entry.
-    DiskId, "disk-"
+    DiskId,
+    "disk-"
 );
 number!(
     /// A snapshot's ID: the log index of the entry that requested it.
-    SnapshotId, "snapshot-"
+    SnapshotId,
+    "snapshot-"
 );
 number!(
     /// An operation's ID: the log index of the entry that started it.
-    OperationId, "op-"
+    OperationId,
+    "op-"
 );
 number!(
     /// A position in the replicated log.
-    LogIndex, "#"
+    LogIndex,
+    "#"
 );
 number!(
     /// Identifies one boot of a node's host. Restarting only `clusterd` does not change it.
-    Incarnation, "i"
+    Incarnation,
+    "i"
 );
 
 impl NodeId {

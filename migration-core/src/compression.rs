@@ -273,11 +273,7 @@ impl BatchDecompressor {
         let (before, packed) = rest
             .split_first_chunk::<CHANGES_BYTES>()
             .ok_or(malformed("too short"))?;
-        let mut words = before.chunks_exact(8).map(|word| {
-            let mut bytes = [0; 8];
-            bytes.copy_from_slice(word);
-            u64::from_le_bytes(bytes)
-        });
+        let mut words = before.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let sum = words.next().unwrap_or_default();
         let mut changed = Changed::default();
         changed

@@ -70,6 +70,7 @@ pub struct SetupError(#[from] rustls::Error);
 /// With AES instructions, AES-128-GCM is two to three times as fast as ChaCha20-Poly1305; without them, the reverse
 /// holds. All three suites are secure, so speed decides.
 pub fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     CryptoProvider {
         cipher_suites: suites(aes_is_fast()),
         ..ring::default_provider()

@@ -140,6 +140,7 @@ fn now() -> UnixTime {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let mut provider = rustls::crypto::ring::default_provider();
     // TLS 1.3 alone: the others are not built.
     provider

@@ -75,7 +75,7 @@ impl FullLun {
             }
             Some(_) => return page.fill(1),
         }
-        for (number, sector) in page.chunks_exact_mut(512).enumerate() {
+        for (number, sector) in page.as_chunks_mut::<512>().0.iter_mut().enumerate() {
             let seed = xxh3_64_with_seed(&[0; 16], offset + number as u64 * 512);
             let sum = xxh3_64_with_seed(&sector[..504], seed);
             sector[504..].copy_from_slice(&sum.to_le_bytes());

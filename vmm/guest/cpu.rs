@@ -1,6 +1,7 @@
 //! Low-level CPU access: entry point, ports, time stamp counter and raw memory. Only this module and `virtio` use `unsafe`.
 
 use core::arch::{asm, global_asm, x86_64::_rdtsc};
+use core::ffi::c_void;
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 
 use crate::abi::VCPUS_MAX;
@@ -132,7 +133,7 @@ pub fn page<'a>(address: u64) -> &'a mut [u64; crate::abi::PAGE_WORDS] {
 // The compiler calls these by name; there is no C library here.
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     // SAFETY: the caller promises both ranges; the direction flag is clear since the entry.
     unsafe {
         asm!("rep movsb", inout("rcx") length => _, inout("rdi") to => _, inout("rsi") from => _, options(nostack))
@@ -141,7 +142,7 @@ unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     if (to as usize).wrapping_sub(from as usize) >= length {
         // SAFETY: the destination does not begin inside the source, so a forward copy is right.
         return unsafe { memcpy(to, from, length) };
@@ -151,8 +152,8 @@ unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mu
         asm!(
             "std", "rep movsb", "cld",
             inout("rcx") length => _,
-            inout("rdi") to.wrapping_add(length).wrapping_sub(1) => _,
-            inout("rsi") from.wrapping_add(length).wrapping_sub(1) => _,
+            inout("rdi") to.wrapping_byte_add(length).wrapping_byte_sub(1) => _,
+            inout("rsi") from.wrapping_byte_add(length).wrapping_byte_sub(1) => _,
             options(nostack)
         )
     };
@@ -160,19 +161,19 @@ unsafe extern "C" fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mu
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memset(to: *mut u8, value: i32, length: usize) -> *mut u8 {
+unsafe extern "C" fn memset(to: *mut c_void, value: i32, length: usize) -> *mut c_void {
     // SAFETY: the caller promises the range; the direction flag is clear since the entry.
     unsafe { asm!("rep stosb", inout("rcx") length => _, inout("rdi") to => _, in("al") value as u8, options(nostack)) };
     to
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) -> i32 {
+unsafe extern "C" fn memcmp(left: *const c_void, right: *const c_void, length: usize) -> i32 {
     for index in 0..length {
         // SAFETY: the caller promises both ranges. Volatile, so that this loop is not turned into a call of itself.
-        let a = unsafe { core::ptr::read_volatile(left.add(index)) };
+        let a = unsafe { core::ptr::read_volatile(left.wrapping_byte_add(index).cast::<u8>()) };
         // SAFETY: as above.
-        let b = unsafe { core::ptr::read_volatile(right.add(index)) };
+        let b = unsafe { core::ptr::read_volatile(right.wrapping_byte_add(index).cast::<u8>()) };
         if a != b {
             return i32::from(a) - i32::from(b);
         }
@@ -181,7 +182,7 @@ unsafe extern "C" fn memcmp(left: *const u8, right: *const u8, length: usize) ->
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn bcmp(left: *const u8, right: *const u8, length: usize) -> i32 {
+unsafe extern "C" fn bcmp(left: *const c_void, right: *const c_void, length: usize) -> i32 {
     // SAFETY: the same promises.
     unsafe { memcmp(left, right, length) }
 }

@@ -149,6 +149,7 @@ fn cargo(release: &str, subcommand: &str) -> anyhow::Result<Command> {
         .env("CARGO_TARGET_DIR", folder.join("target"))
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .env("CARGO_INCREMENTAL", "0")
+        .env("RUSTC", build::root().join(RELEASES).join("lenient-rustc"))
         .current_dir(folder);
     Ok(command)
 }

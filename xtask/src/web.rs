@@ -137,7 +137,7 @@ pub fn npm() -> anyhow::Result<Command> {
     let stamp = console().join("node_modules/.installed");
     install_if_changed(&console().join("package-lock.json"), &stamp, || {
         build::run(command().args(["ci", "--no-audit", "--no-fund"]))
-            .context("the console needs Node.js 20.19 or later")
+            .context("the console needs Node.js 26 or later")
     })?;
     Ok(command())
 }

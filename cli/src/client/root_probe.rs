@@ -68,6 +68,7 @@ impl ServerCertVerifier for Recorder {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = rustls::crypto::ring::default_provider();
         provider
             .signature_verification_algorithms

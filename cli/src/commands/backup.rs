@@ -146,7 +146,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 async fn list(c: &Context, vm: Option<&str>, place: &LocationArgs) -> Result<ExitCode, CliError> {
     if let Some(directory) = &place.dir {
-        return print(c, &list_directory(directory, vm).await?);
+        print(c, &list_directory(directory, vm).await?)?;
+        return Ok(ExitCode::SUCCESS);
     }
     let (mut connection, vm) = (c.connect().await?, vm.unwrap_or_default());
     let backups = list_volume(
@@ -156,7 +157,7 @@ async fn list(c: &Context, vm: Option<&str>, place: &LocationArgs) -> Result<Exi
         None,
     )
     .await?;
-    let code = print(c, &backups)?;
+    print(c, &backups)?;
     if c.output == Format::Table {
         let open = progress::open_backups(&mut connection).await;
         for backup in open.iter().filter(|it| vm.is_empty() || it.vm == vm) {
@@ -164,7 +165,7 @@ async fn list(c: &Context, vm: Option<&str>, place: &LocationArgs) -> Result<Exi
             eprintln!("note: the operation to {} is {status}", backup.description);
         }
     }
-    Ok(code)
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Also lists the subdirectories in which a volume keeps each VM's backups.
@@ -290,7 +291,7 @@ fn row(backup: &VmBackupView) -> Vec<String> {
     ]
 }
 
-fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
+fn print(c: &Context, backups: &[VmBackupView]) -> Result<(), CliError> {
     if c.output == Format::Table {
         for backup in backups.iter().filter(|it| !it.warning.is_empty()) {
             eprintln!("warning: {}: {}", backup.name, backup.warning);
@@ -307,7 +308,7 @@ fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {
             backups.iter().map(row).collect(),
         )?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// A backup's name, which may be given as the path of its manifest.

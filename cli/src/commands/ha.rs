@@ -277,7 +277,7 @@ pub(super) fn print_simulation(c: &Context, reply: &HaSimulateReply) -> Result<E
             reply.vms.iter().map(row).collect(),
         ));
     }
-    c.print(reply, lines.join("\n"))?;
+    c.show(reply, lines.join("\n"))?;
     Ok(if reply.tolerated {
         ExitCode::SUCCESS
     } else {

@@ -89,7 +89,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 checksum,
             };
             let image = import::import(c, &source, name, &expected, volume.as_deref()).await?;
-            print_new(c, &image)?;
+            return print_new(c, &image);
         }
         Command::List => {
             let images = list(&mut c.connect().await?).await?;
@@ -137,7 +137,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ),
                 None => format!("✔ image {name} is being deleted"),
             };
-            c.print(&done, words)?;
+            c.show(&done, words)?;
         }
     }
     Ok(ExitCode::SUCCESS)

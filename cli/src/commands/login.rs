@@ -263,7 +263,7 @@ pub(crate) async fn logout(c: &Context) -> Result<ExitCode, CliError> {
             let text = format!(
                 "removed the session from context {name}; it is valid until it expires, unless an admin runs: clusterctl token revoke {id}"
             );
-            c.print(&result(false), text)?;
+            c.show(&result(false), text)?;
             Ok(ExitCode::from(exit::IN_PART))
         }
         _ => c.print(&result(true), format!("✔ signed out of context {name}")),

@@ -169,7 +169,7 @@ async fn list(connection: &mut Connection, vm: &str) -> Result<Vec<ReplicaView>,
 
 /// Prints the plan of a dry run, which fails if a VM has a problem.
 fn print_plan(c: &Context, plan: &ReplicaPlan, words: String) -> Result<ExitCode, CliError> {
-    c.print(plan, words)?;
+    c.show(plan, words)?;
     Ok(if plan.vms.iter().all(|it| it.problem.is_empty()) {
         ExitCode::SUCCESS
     } else {

@@ -239,7 +239,7 @@ async fn save(
         create_only: false,
     };
     let done = connection.api.rule_set(request).await?.into_inner();
-    c.print(&done, format!("✔ rule {name} is set"))?;
+    c.show(&done, format!("✔ rule {name} is set"))?;
     if c.output == Format::Table {
         // The change is made, so a failed lookup must not fail the command.
         let mut rules = list(connection).await.unwrap_or_default();

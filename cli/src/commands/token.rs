@@ -96,7 +96,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::List => {
             let tokens = list(c).await?;
-            c.print(&tokens, table(tokens.iter().filter(|token| !token.session)))?;
+            c.show(&tokens, table(tokens.iter().filter(|token| !token.session)))?;
             let sessions = tokens.iter().filter(|it| it.session && !it.expired).count();
             if c.output == Format::Table && sessions > 0 {
                 let sessions = output::counted(sessions as u64, "session");

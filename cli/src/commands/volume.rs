@@ -278,7 +278,7 @@ pub(crate) async fn run_with(
                 remote: with,
                 ..VolumeShareRequest::default()
             };
-            c.print(
+            c.show(
                 &connection.remotes.volume_share(request).await?.into_inner(),
                 text,
             )?;
@@ -292,7 +292,7 @@ pub(crate) async fn run_with(
                 unshare: true,
                 force,
             };
-            c.print(
+            c.show(
                 &connection.remotes.volume_share(request).await?.into_inner(),
                 text,
             )?;

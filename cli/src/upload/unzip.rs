@@ -33,12 +33,11 @@ impl<'a> Archive<'a> {
         if zip.len() > MEMBERS_MAX {
             return Err(refused(format!("has more than {MEMBERS_MAX} members")));
         }
-        let is_file = |name: &&str| !name.ends_with('/') && !name.starts_with("__MACOSX/");
-        let mut names: Vec<String> = zip
-            .file_names()
-            .filter(is_file)
-            .map(str::to_owned)
-            .collect();
+        let names = zip.file_names().map(|name| name.map(String::from));
+        let mut names = names
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| failed(path, error))?;
+        names.retain(|name| !name.ends_with('/') && !name.starts_with("__MACOSX/"));
         let mut extents = Vec::new();
         if names.len() > 1 {
             let disks = names.into_iter().filter(|name| has_disk_extension(name));

@@ -80,7 +80,7 @@ impl TryFrom<String> for Sha256 {
             return Err(HashError);
         }
         let mut hash = [0; 32];
-        for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in hash.iter_mut().zip(digits.as_chunks::<2>().0) {
             let digit = |at: usize| (pair[at] as char).to_digit(16).ok_or(HashError);
             *byte = (digit(0)? << 4 | digit(1)?) as u8;
         }

@@ -27,7 +27,7 @@ const CHANGES = 15;
 const BETWEEN_CHANGES_MS = 400;
 const TIMEOUT_MS = 120_000;
 /** Text that only noVNC and xterm.js contain. */
-const CONSOLE_CODE = /RFB 003\.|xterm-helper-textarea/;
+const CONSOLE_CODE = /RFB failure|xterm-helper-textarea/;
 
 const [address, tokenFile] = process.argv.slice(2);
 if (!address || !tokenFile) {

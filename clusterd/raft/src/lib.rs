@@ -201,7 +201,7 @@ impl Options {
             purge_batch_size: (self.keep / 4).clamp(1, 256),
             snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             install_snapshot_timeout: SNAPSHOT_TIMEOUT.as_millis() as u64,
-            backoff: "50ms 100ms 200ms ...1000ms".into(),
+            backoff: Some("50ms 100ms 200ms ...1000ms".into()),
             ..Config::default()
         };
         config.validate().map_err(|error| StartError::Settings {

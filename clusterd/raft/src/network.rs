@@ -20,8 +20,8 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use proto::peer::RaftMessage;
 use proto::peer::raft_client::RaftClient;
@@ -207,7 +207,7 @@ impl NetStreamAppend<TypeConfig> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
@@ -272,14 +272,15 @@ struct Answers {
 }
 
 impl Answers {
-    async fn next(&mut self, client: &Client) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self, client: &Client) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         loop {
             // An idle stream may be silent forever; one that owes an answer may not.
             let owed = self.sent.load(Ordering::Relaxed) > self.received;
             match tokio::time::timeout(APPEND_TIMEOUT, self.answers.message()).await {
                 Ok(Ok(Some(answer))) => {
                     self.received += 1;
-                    return Some(wire::parse_append_answer(&answer.payload).map_err(broken));
+                    let answer = wire::parse_append_answer(&answer.payload).map_err(broken);
+                    return Some(answer.map(|answer| answer.map_err(Into::into)));
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(status)) => return Some(Err(client.refused(&status))),

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use openraft::errors::{ClientWriteError, Fatal};
+use openraft::raft::WriteOption;
 use openraft::raft::WriteResult;
 use tokio::sync::{mpsc, oneshot};
 
@@ -62,7 +63,10 @@ async fn run<M: Machine>(raft: Raft<M>, mut waiting: mpsc::Receiver<Proposal>, p
         if commands.is_empty() {
             continue;
         }
-        match raft.client_write_many(commands).await {
+        match raft
+            .client_write_many(commands, WriteOption::default())
+            .await
+        {
             Ok(results) => {
                 let round = host_util::spawn(async move {
                     // After this the proposers have given up, too.

@@ -98,7 +98,8 @@ impl<M: Machine> RaftRpc for RaftService<M> {
             .raft
             .stream_append(requests)
             .map(|answer| match answer {
-                Ok(answer) => Ok(wire::append_answer(&answer)),
+                // The wire format has no conflict hints.
+                Ok(answer) => Ok(wire::append_answer(&answer.map_err(Into::into))),
                 Err(fatal) => Err(stopped(fatal)),
             });
         Ok(Response::new(Box::pin(answers)))

@@ -137,7 +137,9 @@ impl FromStr for RecoveryKey {
             .collect::<Option<_>>()
             .ok_or(RecoveryKeyError)?;
         let bytes: Vec<u8> = digits
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|pair| pair[0] << 4 | pair[1])
             .collect();
         let key: [u8; 32] = bytes

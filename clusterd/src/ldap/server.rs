@@ -105,7 +105,7 @@ pub(crate) fn tls_config(ca_pem: &str) -> Result<Arc<ClientConfig>, DirectoryErr
     if roots.is_empty() {
         return Err(DirectoryError::NoAuthority);
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = storage_disk::tls::provider();
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(|error| DirectoryError::Tls(error.to_string()))?;

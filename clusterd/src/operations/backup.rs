@@ -89,7 +89,9 @@ pub(super) async fn create(
         version: Manifest::VERSION,
         name,
         vm: operation.subject.to_string(),
-        origin: Some(state.backup_origin(vm.id)).filter(|_| state.has_repository_records()),
+        origin: state
+            .has_repository_records()
+            .then(|| state.backup_origin(vm.id)),
         taken_at: proto::instant::utc(snapshot.at_ms),
         quiesced: snapshot.quiesced,
         schedule: operation

@@ -77,7 +77,7 @@ pub(crate) fn server_config(
     // The parser's error may quote the key.
     let key =
         PrivateKeyDer::from_pem_slice(without_bom(key_pem)).map_err(|_| CertificateError::Key)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = storage_disk::tls::provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()

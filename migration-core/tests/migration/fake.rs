@@ -7,7 +7,7 @@ use migration_core::{
     HostError, MachineSink, MachineSource, MemorySink, MemorySource, OwnStream, PAGE_SIZE,
     PostCopyPages, Region, TransferTimes, monotonic_ns,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -285,7 +285,7 @@ impl MemorySource for Fake {
         let first = (page * WORDS) as usize;
         for (word, out) in self.memory[region][first..]
             .iter()
-            .zip(buffer.chunks_exact_mut(8))
+            .zip(buffer.as_chunks_mut::<8>().0)
         {
             out.copy_from_slice(&word.load(SeqCst).to_le_bytes());
         }
@@ -371,9 +371,9 @@ impl MemorySink for Fake {
         let first = (page * WORDS) as usize;
         for (word, bytes) in self.memory[region][first..]
             .iter()
-            .zip(data.chunks_exact(8))
+            .zip(data.as_chunks::<8>().0)
         {
-            word.store(u64::from_le_bytes(bytes.try_into()?), SeqCst);
+            word.store(u64::from_le_bytes(*bytes), SeqCst);
         }
         Ok(())
     }
@@ -381,7 +381,7 @@ impl MemorySink for Fake {
     fn arrived_pages(&self, region: usize, page: u64, buffer: &mut [u8]) -> Result<(), HostError> {
         let first = (page * WORDS) as usize;
         let words = self.memory[region][first..].iter();
-        for (word, bytes) in words.zip(buffer.chunks_exact_mut(8)) {
+        for (word, bytes) in words.zip(buffer.as_chunks_mut::<8>().0) {
             bytes.copy_from_slice(&word.load(SeqCst).to_le_bytes());
         }
         Ok(())

@@ -227,8 +227,8 @@ impl Connector for Caller {
         self.to.send(theirs).await.map_err(|_| broken())?;
         let watched = channel == self.cut_channel;
         let one_less = |cuts: u32| cuts.checked_sub(1);
-        let whole = !watched || self.whole.fetch_update(SeqCst, SeqCst, one_less).is_ok();
-        let cuts = !whole && self.cuts.fetch_update(SeqCst, SeqCst, one_less).is_ok();
+        let whole = !watched || self.whole.try_update(SeqCst, SeqCst, one_less).is_ok();
+        let cuts = !whole && self.cuts.try_update(SeqCst, SeqCst, one_less).is_ok();
         Ok(Box::new(Wire {
             inner: Some(ours),
             cut: if cuts { self.cut } else { Cut::Never },

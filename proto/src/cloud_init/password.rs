@@ -1,9 +1,7 @@
 //! Hashes a guest user's password, so that neither the cluster nor the guest's seed disk stores it.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use ring::rand::{SecureRandom, SystemRandom};
-use sha_crypt::{Sha512Params, sha512_crypt_b64};
+use sha_crypt::{PasswordHasher, PasswordVerifier, ShaCrypt};
 
 use super::OptionsError;
 use crate::admin::CloudInitOptions;
@@ -77,7 +75,7 @@ pub(super) fn hash(password: &str) -> Result<String, OptionsError> {
     let mut salt = [0; SALT_BYTES];
     let filled = SystemRandom::new().fill(&mut salt).ok();
     filled
-        .and_then(|()| with_salt(password, &STANDARD_NO_PAD.encode(salt).replace('+', ".")))
+        .and_then(|()| with_salt(password, &salt))
         .ok_or(refuse("the password could not be hashed"))
 }
 
@@ -89,8 +87,10 @@ pub fn reuse(options: &mut CloudInitOptions, stored: &str) {
     let Some(stored) = super::read::login(stored).and_then(|login| login.password) else {
         return;
     };
-    let salt = stored.split('$').nth(2).unwrap_or_default();
-    if with_salt(password, salt).as_ref() == Some(&stored) {
+    // A hash with its own number of rounds could take minutes to verify.
+    let has_default_cost = stored.starts_with("$6$") && stored.matches('$').count() == 3;
+    let verify = || ShaCrypt::SHA512.verify_password(password.as_bytes(), stored.as_str());
+    if has_default_cost && verify().is_ok() {
         *password = stored;
     }
 }
@@ -107,10 +107,10 @@ fn method(text: &str) -> Option<&str> {
     (!salt.is_empty() && !digest.is_empty()).then_some(method)
 }
 
-fn with_salt(password: &str, salt: &str) -> Option<String> {
-    let params = Sha512Params::default();
-    let digest = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &params).ok()?;
-    Some(format!("$6${salt}${digest}"))
+/// Omits the default number of rounds, as `openssl passwd` does.
+fn with_salt(password: &str, salt: &[u8]) -> Option<String> {
+    let hash = ShaCrypt::SHA512.hash_password_with_salt(password.as_bytes(), salt);
+    Some(hash.ok()?.as_str().replacen("$rounds=5000$", "$", 1))
 }
 
 #[cfg(test)]
@@ -120,20 +120,30 @@ mod tests {
     /// From `openssl passwd -6 -salt pepper 'grüne Äpfel'`.
     const KNOWN: &str = "$6$pepper$BfeydAxEeCrC6ELFBjd7w6jcP1p/eakeqnZQUwjehvDkgZms.KWxewHkqDRv.vqZLXXayhyh5esofcspelHRv.";
 
+    fn reused(password: &str, stored_hash: &str) -> String {
+        let with = |password: &str| CloudInitOptions {
+            password: Some(password.into()),
+            ..CloudInitOptions::default()
+        };
+        let stored = super::super::user_data(&with(stored_hash)).unwrap();
+        let mut options = with(password);
+        reuse(&mut options, &stored);
+        options.password().to_owned()
+    }
+
     #[test]
     fn a_repeated_password_keeps_its_hash() {
-        let stored = super::super::user_data(&CloudInitOptions {
-            password: Some(KNOWN.into()),
-            ..CloudInitOptions::default()
-        });
-        for (password, expected) in [("grüne Äpfel", KNOWN), ("other", "other")] {
-            let mut options = CloudInitOptions {
-                password: Some(password.into()),
-                ..CloudInitOptions::default()
-            };
-            reuse(&mut options, stored.as_ref().unwrap());
-            assert_eq!(options.password(), expected);
-        }
+        assert_eq!(reused("grüne Äpfel", KNOWN), KNOWN);
+        assert_eq!(reused("other", KNOWN), "other");
+        let own = hash("other").unwrap();
+        assert!(is_complete(&own), "{own}");
+        assert_eq!(reused("other", &own), own);
+    }
+
+    #[test]
+    fn a_hash_with_its_own_cost_is_not_verified() {
+        let explicit = KNOWN.replace("$6$", "$6$rounds=5000$");
+        assert_eq!(reused("grüne Äpfel", &explicit), "grüne Äpfel");
     }
 
     #[test]

@@ -91,11 +91,8 @@ pub(crate) fn is_zeroes(bytes: &[u8]) -> bool {
 
 /// Decodes a part of a table.
 fn entries(table: &[u8]) -> impl Iterator<Item = Entry> + '_ {
-    let numbers = table.chunks_exact(ENTRY_BYTES as usize);
-    numbers.map(|number| {
-        let number = number.try_into().map(u64::from_le_bytes);
-        Entry::from_number(number.unwrap_or(0))
-    })
+    let numbers = table.as_chunks().0.iter();
+    numbers.map(|number| Entry::from_number(u64::from_le_bytes(*number)))
 }
 
 // Public paths of earlier releases.

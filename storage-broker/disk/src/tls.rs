@@ -177,6 +177,7 @@ impl Hash for ClientTls {
 }
 
 /// Returns the cryptography provider explicitly, so that no process-wide default applies.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

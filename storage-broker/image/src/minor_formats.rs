@@ -40,11 +40,24 @@ pub(crate) fn check_qed(file: &ImageFile) -> Result<u64, CheckError> {
         return Err(Defect::Damaged("its table size is invalid").into());
     }
     let l1 = file.read(le(&header[40..48]), table_bytes)?;
-    let tables = l1.chunks_exact(8).map(le).filter(|offset| *offset != 0);
+    let tables = l1
+        .as_chunks()
+        .0
+        .iter()
+        .copied()
+        .map(u64::from_le_bytes)
+        .filter(|offset| *offset != 0);
     for offset in tables.take(file.tables_max(table_bytes)) {
         let table = file.read(offset, table_bytes)?;
         // 0 is an unallocated cluster, and 1 a cluster of zeroes.
-        for offset in table.chunks_exact(8).map(le).filter(|offset| *offset > 1) {
+        for offset in table
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(u64::from_le_bytes)
+            .filter(|offset| *offset > 1)
+        {
             file.require(offset, cluster_bytes)?;
         }
     }
@@ -61,7 +74,7 @@ pub(crate) fn check_parallels(file: &ImageFile) -> Result<u64, CheckError> {
         (cluster_sectors, &header[36..44])
     };
     let table = file.read(64, le(&header[32..36]) * 4)?;
-    let last = table.chunks_exact(4).map(le).max();
+    let last = table.as_chunks::<4>().0.iter().map(|entry| le(entry)).max();
     if let Some(last) = last.filter(|last| *last != 0) {
         file.require(sectors(last * unit), sectors(cluster_sectors))?;
     }

@@ -124,7 +124,9 @@ fn check_not_text(head: &[u8], file_bytes: u64) -> Result<(), Defect> {
     let is_utf16 = head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff");
     let text: Vec<u8> = if is_utf16 {
         head[2..]
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|unit| unit[0] | unit[1])
             .collect()
     } else {

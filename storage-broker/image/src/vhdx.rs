@@ -62,7 +62,14 @@ pub(crate) fn check(file: &ImageFile) -> Result<Vhdx, CheckError> {
     let blocks = region(BLOCK_TABLE)?;
     let blocks = file.read(le(&blocks[..8]), le(&blocks[8..12]))?;
     let period = CHUNK_BYTES / block_bytes + 1;
-    for (entry, index) in blocks.chunks_exact(8).map(le).zip(0_u64..) {
+    for (entry, index) in blocks
+        .as_chunks()
+        .0
+        .iter()
+        .copied()
+        .map(u64::from_le_bytes)
+        .zip(0_u64..)
+    {
         if entry & 7 == BLOCK_PRESENT {
             let rest = size_bytes.saturating_sub((index - index / period) * block_bytes);
             file.require(entry >> 20 << 20, rest.min(block_bytes))?;
@@ -76,7 +83,7 @@ pub(crate) fn check(file: &ImageFile) -> Result<Vhdx, CheckError> {
 
 /// Finds a table entry, and returns the 16 bytes after its GUID.
 fn entry(table: &[u8], count: u64, id: u64) -> Result<&[u8], Defect> {
-    let mut entries = table.chunks_exact(32).take(count as usize);
+    let mut entries = table.as_chunks::<32>().0.iter().take(count as usize);
     let found = entries.find(|entry| le(&entry[..8]) == id);
     found.map(|entry| &entry[16..]).ok_or(INVALID)
 }

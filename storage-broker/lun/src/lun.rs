@@ -151,7 +151,7 @@ impl Lun {
         }
         let mut pages = Buffer::zeroed(count as usize * PAGE_BYTES);
         self.device.read_at(&mut pages, first.record_offset())?;
-        let decode = |(page, segment): (&[u8], Segment)| {
+        let decode = |(page, segment): (&[u8; PAGE_BYTES], Segment)| {
             if !sector::are_intact(page, self.identity.volume, segment.record_offset()) {
                 return Err(Defect::Checksum.at(segment));
             }
@@ -159,7 +159,9 @@ impl Lun {
         };
         let segments = (first.0..).map(Segment);
         Ok(pages
-            .chunks_exact(PAGE_BYTES)
+            .as_chunks::<PAGE_BYTES>()
+            .0
+            .iter()
             .zip(segments)
             .map(decode)
             .collect())

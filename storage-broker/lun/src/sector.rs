@@ -16,7 +16,12 @@ fn checksum(sector: &[u8], volume: Uuid, offset: u64) -> [u8; 8] {
 /// Sets the checksums of sectors that will be written at `offset`.
 pub(crate) fn seal(sectors: &mut [u8], volume: Uuid, offset: u64) {
     let offsets = (offset..).step_by(SECTOR_BYTES);
-    for (sector, offset) in sectors.chunks_exact_mut(SECTOR_BYTES).zip(offsets) {
+    for (sector, offset) in sectors
+        .as_chunks_mut::<SECTOR_BYTES>()
+        .0
+        .iter_mut()
+        .zip(offsets)
+    {
         let sum = checksum(sector, volume, offset);
         put(sector, PAYLOAD_BYTES, &sum);
     }
@@ -24,7 +29,7 @@ pub(crate) fn seal(sectors: &mut [u8], volume: Uuid, offset: u64) {
 
 pub(crate) fn are_intact(sectors: &[u8], volume: Uuid, offset: u64) -> bool {
     let offsets = (offset..).step_by(SECTOR_BYTES);
-    let mut sectors = sectors.chunks_exact(SECTOR_BYTES).zip(offsets);
+    let mut sectors = sectors.as_chunks::<SECTOR_BYTES>().0.iter().zip(offsets);
     sectors.all(|(sector, offset)| field(sector, PAYLOAD_BYTES) == checksum(sector, volume, offset))
 }
 

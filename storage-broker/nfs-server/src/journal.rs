@@ -108,7 +108,7 @@ pub(crate) fn read(directory: &Path) -> Result<Contents, JournalError> {
     };
     let export_id = decode_header(header).ok_or(JournalError::Foreign { path: path.clone() })?;
     let mut records = HashMap::new();
-    let mut chunks = body.chunks_exact(RECORD_BYTES);
+    let mut chunks = body.as_chunks::<RECORD_BYTES>().0.iter();
     let mut good = 0;
     for chunk in chunks.by_ref() {
         match decode(chunk) {
@@ -122,7 +122,7 @@ pub(crate) fn read(directory: &Path) -> Result<Contents, JournalError> {
         }
         good += 1;
     }
-    if body.len() > (good + BATCH_MAX) * RECORD_BYTES || chunks.any(begins_batch) {
+    if body.len() > (good + BATCH_MAX) * RECORD_BYTES || chunks.any(|chunk| begins_batch(chunk)) {
         return Err(JournalError::Damaged {
             path,
             offset: (good + 1) * RECORD_BYTES,

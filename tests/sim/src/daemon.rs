@@ -9,7 +9,7 @@ use cluster_model::migration::supervisor::Supervisor;
 use cluster_model::node::agent::{Memory, NodeObservation};
 use cluster_model::scheduling::ladder::Ladder;
 use cluster_model::{Envelope, HeldLease, Incarnation, MonitorView};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants;
 use crate::membership;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cluster_model::{
     Command, Desired, Disk, DiskSpec, Envelope, Leftover, OnIsolation, RequestId, Vm, VmId,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use crate::mutants::Mutant;
 use crate::setup;

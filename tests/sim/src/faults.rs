@@ -9,7 +9,7 @@ use cluster_model::{
     Command, Desired, Envelope, MaintenanceState, MigrationCause, MigrationOptions, RequestId,
     Settings, SnapshotChange, SnapshotKind, Vm, VmId, VolumeId, Why,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use crate::storage_leases::LeaseMode;
 use crate::world::{Endpoint, Event, MS, Message, S, World, name, node_id};

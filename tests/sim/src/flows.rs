@@ -15,7 +15,7 @@ use cluster_model::node::flow::{
     Answer, Failure, FailureKind, Flow as Core, FlowContext, Next, Step,
 };
 use cluster_model::{ClusterState, Envelope, Token, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::matrix::{self, Mark, When};
 use crate::mutants::Mutant;

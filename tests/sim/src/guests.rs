@@ -8,7 +8,7 @@ mod probes;
 use cluster_model::node::phase::{self, Phase};
 use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{Arrival, MonitorView, Side, Token};
-use rand::Rng;
+use rand::RngExt;
 
 pub use self::probes::Probes;
 use crate::matrix::{Stage, When};

@@ -10,7 +10,7 @@ use cluster_model::{
     ClusterState, Command, Envelope, Loss, LossOutcome, NodeId, Observed, Reply, RequestId, VmId,
     VolumeId, migration::queue, scheduling::decision,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants;
 use crate::leases::term_of;

@@ -13,7 +13,7 @@ use cluster_model::{
     Command, Envelope, Grant, Heartbeat, Incarnation, LeaseRefusal, LogIndex, Reply, RequestId,
     Term, VmId,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants;
 use crate::monitor::Monitor;

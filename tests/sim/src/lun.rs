@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 use lun_server::View;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::array::Array;
 use self::broker::Host;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_model::cluster::membership::{MemberChange, RaftView, VoteStep, members, plan, record};
 use cluster_model::{ClusterState, Command, NodeId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants;
 use crate::mutants::Mutant;

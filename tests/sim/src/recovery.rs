@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cluster_model::cluster::recovery::{self, LogEnd, RecoveryRefusal, Survivor, TOKENS_LEFT_OUT};
 use cluster_model::replicated::state::VolumeListing;
 use cluster_model::{ClusterState, Command, Envelope, NodeId, RequestId, Vm, VmChange};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::invariants;
 use crate::mutants::Mutant;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cluster_model::{BalanceLevel, Command, GeneralRule, RuleEffect, SchedulingCommand, Settings};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{World, name, node_id};
 

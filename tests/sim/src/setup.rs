@@ -7,7 +7,7 @@ use cluster_model::{
     Boot, Command, Desired, DiskSpec, Envelope, FenceClass, NodeFacts, NodeRole, OnIsolation,
     RequestId, Settings, Sha256, VmSpec,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::raft::Entry;

@@ -1,7 +1,7 @@
 //! Reverts and merges: the broker writes a VM's files by itself, and may stall between a request and its writes.
 
 use cluster_model::{Command, Desired, OnIsolation, SnapshotChange, SnapshotKind, Token, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::storage::Call;
 use crate::world::{Endpoint, Event, MS, Message, S, World, name};

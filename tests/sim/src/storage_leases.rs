@@ -8,7 +8,7 @@ mod revocation;
 
 use cluster_model::replicated::settings::IsolationResponse;
 use cluster_model::{Command, Settings, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 pub use self::heartbeats::Heartbeats;
 pub use self::revocation::Revocation;

@@ -18,7 +18,7 @@ use cluster_model::remote::{ExportState, RemoteCommand, Request, Response};
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::{ClusterState, Command, Envelope, LogIndex, Reply, RequestId, Vm};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::agent::Daemon;
 use self::monitors::Monitor;

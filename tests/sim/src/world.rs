@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use cluster_model::{Name, NodeId, Token, Vm, VolumeId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub use self::counts::Counts;
 pub use self::host::{Beat, ConfirmFor, Daemon, Host, OwnProposal, VolumeWatch};

@@ -203,9 +203,9 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
     for number in first..=flushed {
         let slot = block_slot(number, blocks) as usize;
         let mut words = [0; PAGE_WORDS];
-        let bytes = content[slot * BLOCK_BYTES..].chunks_exact(8);
+        let bytes = content[slot * BLOCK_BYTES..].as_chunks::<8>().0.iter();
         for (word, bytes) in words.iter_mut().zip(bytes) {
-            *word = u64::from_le_bytes(bytes.try_into()?);
+            *word = u64::from_le_bytes(*bytes);
         }
         match read_block(&words, vm) {
             BlockContents::Whole { number: found, .. } if found >= number => {}
@@ -221,10 +221,10 @@ pub fn check_blocks(content: &[u8], vm: u64, flushed: u64) -> anyhow::Result<()>
 /// Returns the highest block number that the VM wrote to the disk.
 pub fn newest_block(content: &[u8], vm: u64) -> anyhow::Result<u64> {
     let mut newest = 0;
-    for block in content.chunks_exact(BLOCK_BYTES) {
+    for block in content.as_chunks::<BLOCK_BYTES>().0 {
         let mut words = [0; PAGE_WORDS];
-        for (word, bytes) in words.iter_mut().zip(block.chunks_exact(8)) {
-            *word = u64::from_le_bytes(bytes.try_into()?);
+        for (word, bytes) in words.iter_mut().zip(block.as_chunks::<8>().0) {
+            *word = u64::from_le_bytes(*bytes);
         }
         if let BlockContents::Whole { number, .. } = read_block(&words, vm) {
             newest = newest.max(number);

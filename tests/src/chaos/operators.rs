@@ -13,7 +13,7 @@ use proto::admin::{
 use proto::token::AccessToken;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 

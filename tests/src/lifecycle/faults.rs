@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 use super::client::{CommandError, text};

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use nix::sched::{CloneFlags, unshare};
-use rand::Rng;
+use rand::RngExt;
 
 use super::world::World;
 

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use proto::admin::{ReplicaSelection, ReplicaTestRequest, VmState};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use crate::cluster::{Setup, TestCluster};
 use crate::pair::Pair;

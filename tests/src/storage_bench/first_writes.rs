@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use cluster_model::SnapshotKind;
 use cluster_model::ids::{SnapshotId, Token};
-use rand::RngCore;
+use rand::Rng;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
 use storage_disk::snapshot::SnapshotWriter;

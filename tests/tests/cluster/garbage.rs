@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use host_util::testing::wait_until;
 use proto::admin::{MigrationState, NodeState, VmMigrateRequest};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tests::bad_input::{change, ensure_undisturbed};
 use tests::cluster::{Setup, TestCluster, TestVm};
 use tokio::io::AsyncWriteExt;

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use host_util::testing::wait_until;
 use proto::admin::VmState;
-use rand::RngCore;
+use rand::Rng;
 use tests::cluster::{Setup, TestCluster, TestVm};
 use tests::pair::Pair;
 use tests::pair::replicas::{Export, are_equal};

@@ -121,9 +121,9 @@ impl UserFaults {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
-        let faults = messages[..read].chunks_exact(MESSAGE_BYTES);
+        let faults = messages[..read].as_chunks::<MESSAGE_BYTES>().0.iter();
         let faults = faults.filter(|message| u32::from(message[0]) == UFFD_EVENT_PAGEFAULT);
-        let address = |message: &[u8]| {
+        let address = |message: &[u8; MESSAGE_BYTES]| {
             let bytes = message[ADDRESS_AT..].first_chunk().copied();
             u64::from_ne_bytes(bytes.unwrap_or_default()) & !(PAGE_BYTES - 1)
         };

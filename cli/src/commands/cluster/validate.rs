@@ -114,7 +114,7 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         let fix = "upgrade all nodes, then run: clusterctl cluster upgrade finalize";
         report.add("cluster", Finding::skipped("level", detail, fix));
     }
-    c.print(&report, report.text())?;
+    c.show(&report, report.text())?;
     Ok(report.exit_code().into())
 }
 

@@ -223,9 +223,9 @@ async fn follow_drains(
         .collect::<Vec<_>>()
         .join("\n");
     match &statuses[..] {
-        [only] if args.nodes.len() == 1 => c.print(only, text)?,
-        all => c.print(&all, text)?,
-    };
+        [only] if args.nodes.len() == 1 => c.show(only, text)?,
+        all => c.show(&all, text)?,
+    }
     let count = |state: DrainState| {
         statuses
             .iter()
@@ -272,7 +272,7 @@ pub(crate) fn print_plan(c: &Context, plan: &DrainPlan) -> Result<ExitCode, CliE
     if c.output == Format::Table {
         warn(plan);
     }
-    c.print(plan, plan_text(plan))?;
+    c.show(plan, plan_text(plan))?;
     Ok(if each_plan(plan).any(|plan| plan.cannot_move > 0) {
         ExitCode::from(exit::IN_PART)
     } else {

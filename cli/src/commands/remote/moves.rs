@@ -76,7 +76,7 @@ pub(crate) async fn migrate(
         .into_inner();
     let plan = reply.plan.unwrap_or_default();
     if dry_run {
-        c.print(&plan, describe(&plan))?;
+        c.show(&plan, describe(&plan))?;
         return Ok(if plan.problem.is_empty() {
             ExitCode::SUCCESS
         } else {
@@ -155,7 +155,7 @@ pub(crate) async fn begin_drain(
         .filter(|it| !it.problem.is_empty())
         .count();
     if request.dry_run {
-        c.print(&plan, describe_all(&plan))?;
+        c.show(&plan, describe_all(&plan))?;
         return Ok(Some(if refused == 0 {
             ExitCode::SUCCESS
         } else {

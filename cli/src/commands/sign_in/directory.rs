@@ -152,7 +152,7 @@ async fn check(c: &Context, user: String) -> Result<ExitCode, CliError> {
     let request = DirectoryCheckRequest { user: user.clone() };
     let reply = c.connect().await?.accounts.directory_check(request).await?;
     let (text, code) = verdict(reply.get_ref(), &user);
-    c.print(reply.get_ref(), text)?;
+    c.show(reply.get_ref(), text)?;
     Ok(ExitCode::from(code))
 }
 

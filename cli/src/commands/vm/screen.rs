@@ -37,7 +37,7 @@ pub(super) async fn vnc(c: &Context, name: &str, port: Option<u16>) -> Result<Ex
         ))
     })?;
     let here = listener.local_addr()?;
-    c.print(&json!({ "address": here }), format!("vnc://{here}"))?;
+    c.show(&json!({ "address": here }), format!("vnc://{here}"))?;
     eprintln!(
         "Open this address in a VNC viewer, as the same user. Reconnect after {name} migrates. Press Ctrl-C to stop."
     );
@@ -229,7 +229,7 @@ impl Framebuffer {
             .chunks_mut(3 * self.width)
             .nth(row)
             .unwrap_or_default();
-        for (pixel, drawn) in row.chunks_mut(3).skip(left).zip(drawn.chunks_exact(4)) {
+        for (pixel, drawn) in row.chunks_mut(3).skip(left).zip(drawn.as_chunks::<4>().0) {
             pixel.copy_from_slice(&drawn[..3]);
         }
     }

@@ -102,7 +102,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             };
             let reply = connection.templates.snapshot_describe(request).await?;
             let changed = reply.into_inner().vm.unwrap_or_default();
-            c.print(&changed, format!("✔ changed the description of {name}"))?;
+            c.show(&changed, format!("✔ changed the description of {name}"))?;
         }
         Command::Create {
             vm,
@@ -160,7 +160,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
             let changed =
                 send_action(c, &mut connection, &vm, SnapshotAction::Delete, &name).await?;
-            c.print(&changed, format!("✔ snapshot {name} deleted"))?;
+            c.show(&changed, format!("✔ snapshot {name} deleted"))?;
         }
         Command::Revert {
             vm, cancel: true, ..
@@ -169,7 +169,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let words = format!(
                 "✔ cancelled the revert of {vm}; if it had already begun, revert to a snapshot before you start the VM"
             );
-            c.print(&changed, words)?;
+            c.show(&changed, words)?;
         }
         Command::Revert {
             vm,
@@ -219,7 +219,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                     )
                 }
             };
-            c.print(&changed, words)?;
+            c.show(&changed, words)?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 use super::*;
 
@@ -194,9 +194,11 @@ fn changed_metadata_causes_no_panic() {
         let file = File::options().write(true).open(scene.path(name)).unwrap();
         // Unlike the disk's data, metadata is mostly zeroes.
         let is_metadata =
-            |row: &[u8]| row != [0; 16] && row.iter().filter(|byte| **byte == 0).count() > 3;
+            |row: &[u8; 16]| *row != [0; 16] && row.iter().filter(|byte| **byte == 0).count() > 3;
         let rows = whole
-            .chunks_exact(16)
+            .as_chunks::<16>()
+            .0
+            .iter()
             .enumerate()
             .filter(|(_, row)| is_metadata(row));
         let rows: Vec<usize> = rows.map(|(number, _)| number * 16).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, AppendResult};
 use sim::raft::{Appended, RaftMessage, Role, Vote};
 
 use super::{History, MOMENT, model_end, model_entry, model_vote, store};
@@ -71,7 +71,7 @@ impl History<'_> {
         to: usize,
         round: u64,
         request: &openraft::raft::AppendEntriesRequest<Types>,
-        answer: &AppendEntriesResponse<Types>,
+        answer: &AppendResult<Types>,
     ) -> RaftMessage<u64> {
         let message = RaftMessage::Append {
             vote: model_vote(&request.vote),
@@ -88,16 +88,16 @@ impl History<'_> {
             panic!("an answer to entries");
         };
         match (outcome, answer) {
-            (Appended::Agrees(_), AppendEntriesResponse::Success) => self.seen.note("appends"),
-            (Appended::Conflicts(_), AppendEntriesResponse::Conflict) => {
+            (Appended::Agrees(_), Ok(_)) => self.seen.note("appends"),
+            (Appended::Conflicts(_), Err(AppendError::Conflict { .. })) => {
                 self.seen.note("conflicts");
             }
-            (Appended::HigherVote, AppendEntriesResponse::HigherVote(real)) => {
+            (Appended::HigherVote, Err(AppendError::HigherVote(real))) => {
                 self.same_vote(to, *vote, real);
                 self.seen.note("appends of old leaders");
             }
             _ => panic!(
-                "seed {}: n{to} says {answer}, its model {outcome:?} to {request}",
+                "seed {}: n{to} says {answer:?}, its model {outcome:?} to {request}",
                 self.seed
             ),
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use openraft::{Config, EmptyNode, EntryPayload, Membership};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sim::raft::{Entry, LogEnd, Raft, RaftMessage, Role, Vote};
 use tokio::sync::oneshot;
 
@@ -139,7 +139,7 @@ async fn begin(
         election_timeout_min: 200,
         election_timeout_max: 300,
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        backoff: "50ms 100ms 200ms ...1000ms".into(),
+        backoff: Some("50ms 100ms 200ms ...1000ms".into()),
         ..Config::default()
     };
     let config = Arc::new(config.validate().expect("settings"));

@@ -9,7 +9,7 @@ use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::oneshot;
 
@@ -24,7 +24,7 @@ pub enum Request {
 
 pub enum Answer {
     Vote(VoteResponse<Types>),
-    Append(AppendEntriesResponse<Types>),
+    Append(AppendResult<Types>),
 }
 
 /// A call in flight.
@@ -107,7 +107,7 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         match self.call(Request::Append(rpc)).await? {
             Answer::Append(answer) => Ok(answer),
             Answer::Vote(_) => unreachable!("the history answers what was asked"),

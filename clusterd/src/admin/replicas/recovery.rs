@@ -263,7 +263,7 @@ impl ReplicasService {
             let point = point_of(&state, vm, &choice, now_ms);
             plans.push(planned_from(&state, vm, (&point, now_ms), |point| {
                 // A newer point may arrive before the entry does.
-                let id = Some(point.id).filter(|_| choice != ReplicaPointChoice::default());
+                let id = (choice != ReplicaPointChoice::default()).then_some(point.id);
                 chosen.push((vm.id, id));
                 let mut plan = planned(&state, vm, ReplicaCommand::FailOver { vms: vec![(vm.id, id)] });
                 if point.disk_bytes.len() < vm.disks.len() {

@@ -188,7 +188,7 @@ impl LayerReader {
             return Ok(Vec::new());
         }
         let table = self.read(directory, offset, BLOCK_BYTES).await?;
-        let entries = table.chunks_exact(8).map(|mut entry| entry.get_u64());
+        let entries = table.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         let cluster = |entry: u64| match entry & OFFSET_MASK {
             _ if entry & COMPRESSED != 0 && self.is_zstd => {
                 Ok(Cluster::Compressed(Frame::of_entry(entry)))

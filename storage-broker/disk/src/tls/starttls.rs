@@ -50,7 +50,7 @@ pub(crate) fn probe(xid: u32, (program, version): (u32, u32)) -> [u8; QUESTION_B
         0,
     ];
     let mut bytes = [0; QUESTION_BYTES];
-    for (place, word) in bytes.chunks_exact_mut(4).zip(words) {
+    for (place, word) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(words) {
         place.copy_from_slice(&word.to_be_bytes());
     }
     bytes

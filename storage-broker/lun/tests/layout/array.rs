@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use lun_layout::{Device, SEGMENT_BYTES};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 type Sector = [u8; 512];
 

@@ -9,7 +9,7 @@ use lun_layout::{
     BlockSize, Device, FileId, LunError, Pool, Reader, SEGMENT_BYTES, Segment, Writer,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::array::Array;
 use crate::{Host, MIB, TOKEN, attributes};

@@ -8,7 +8,7 @@ use lun_layout::{
     Attributes, BlockSize, Device, DirectFile, LunError, SEGMENT_BYTES, Segment, Writer,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::array::Array;
 use crate::{Host, MIB, TOKEN, assert_fails, attributes, byte_at};

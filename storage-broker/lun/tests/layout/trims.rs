@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lun_layout::{Device, SEGMENT_BYTES, Segment, Writer};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::array::Array;
 use crate::{Host, MIB, TOKEN, byte_at};

@@ -1,6 +1,6 @@
 //! Checks that under any lasting fault of one host or path, the guest flushes writes again within a minute.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{Event, S, World};
 

@@ -10,7 +10,7 @@ use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{
     Command, Disk, Envelope, MigrationId, OnIsolation, RequestId, Side, Token, VmId,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Flow, StorageOp, Wait, failed};
 use crate::monitor::{MigrationRole, Monitor, MonitorCall};

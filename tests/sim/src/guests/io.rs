@@ -2,7 +2,7 @@
 
 use cluster_model::node::phase::{self, Phase};
 use cluster_model::{Side, Token, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::monitor::{Guest, Monitor, Pending};
 use crate::mutants::Mutant;

@@ -6,7 +6,7 @@
 use cluster_model::node::phase::{self, Phase};
 use cluster_model::ownership::lease_deadline::permit::Offered;
 use cluster_model::{Arrival, LogIndex, MigrationId, Side};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::matrix::{Stage, When};
 use crate::monitor::{Guest, MigrationRole};

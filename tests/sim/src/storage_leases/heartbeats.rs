@@ -11,7 +11,7 @@ use cluster_model::scheduling::decision;
 use cluster_model::{
     ClusterState, Command, Envelope, Liveness, LogIndex, Loss, MonitorPhase, NodeId, VolumeId,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{Endpoint, Event, MS, Message, S, World, node_id};
 

@@ -2,7 +2,7 @@
 
 use cluster_model::remote::{RemoteCommand, Target};
 use cluster_model::{Command, Desired, MigrationCause, MigrationId, MigrationOptions, Vm};
-use rand::Rng;
+use rand::RngExt;
 
 use super::storage::disk_of;
 use super::{History, IDS};

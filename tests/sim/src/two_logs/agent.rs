@@ -10,7 +10,7 @@ use cluster_model::safeguards::{Safeguard, Safeguards};
 use cluster_model::{
     Command, Desired, FIRST_NODE, LogIndex, MigrationId, ReleaseReason, Token, Why,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use super::{History, Message, Mutant};
 

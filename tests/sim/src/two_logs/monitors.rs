@@ -3,7 +3,7 @@
 use cluster_model::node::agent::{MonitorMigration, MonitorPhase, MonitorView};
 use cluster_model::node::flow::{Answer, Failure, FailureKind, Flow, Ready, Step};
 use cluster_model::{ClusterState, MigrationId, Side, Token, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 use super::agent::Executed;
 use super::storage::{FileKey, disk_of};

@@ -4,7 +4,7 @@ use cluster_model::node::flow::{Answer, Failure, FailureKind, Flow, Step};
 use cluster_model::remote::RemoteCommand;
 use cluster_model::replicated::state::VolumeListing;
 use cluster_model::{ClusterState, Command, MigrationId, Token, Vm, VmId};
-use rand::Rng;
+use rand::RngExt;
 
 use super::agent::Executed;
 use super::{History, IDS, Mutant};

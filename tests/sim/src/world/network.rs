@@ -1,6 +1,6 @@
 //! Delivers messages to daemons, monitors and storage servers over unreliable links.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Endpoint, Event, MS, Message, S, World};
 use crate::invariants;

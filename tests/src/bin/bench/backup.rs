@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Parser;
-use rand::RngCore;
+use rand::Rng;
 use serde_json::Value;
 use tests::figures;
 use tests::lifecycle::client::text;

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::Parser;
 use host_util::testing::wait_until;
-use rand::RngCore;
+use rand::Rng;
 use tests::cluster::{Leases, Setup, TestCluster};
 use tests::{counter, figures, limit_bench};
 

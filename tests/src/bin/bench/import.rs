@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use rand::RngCore;
+use rand::Rng;
 use tests::chaos::server::Ganesha;
 use tests::figures;
 use tests::lifecycle::cluster::Cluster;

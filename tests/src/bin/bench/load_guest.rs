@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
-use rand::RngCore;
+use rand::Rng;
 use tests::linux::Terminal;
 use tests::qemu::QemuVm;
 

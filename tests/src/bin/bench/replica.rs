@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use test_servers::host;
 use tests::cluster::{Leases, Setup, TestCluster};
 use tests::figures;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use anyhow::{Context, bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 use crate::lifecycle::client::{CommandError, items, text};

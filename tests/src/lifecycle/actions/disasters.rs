@@ -1,7 +1,7 @@
 //! Disasters that return a cluster to an earlier state: the restore of any cluster backup, and the loss of the quorum.
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::lifecycle::cluster::NFS_VOLUME;
 use crate::lifecycle::repair::Inventory;

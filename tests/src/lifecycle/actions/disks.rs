@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use crate::lifecycle::client::text;
 use crate::lifecycle::cluster::NFS_VOLUME;

@@ -1,6 +1,6 @@
 //! Actions on snapshots: create, revert and delete.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::lifecycle::faults::Recovery;
 use crate::lifecycle::model::{Contents, Pending};

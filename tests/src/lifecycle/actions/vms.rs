@@ -1,6 +1,6 @@
 //! Actions on whole VMs: create, clone, rename, delete, start, stop and move.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::lifecycle::client::{items, text};
 use crate::lifecycle::cluster::NFS_VOLUME;

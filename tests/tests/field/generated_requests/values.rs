@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use proto::token::{AccessToken, Secret};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 pub const HIDDEN_VMS: [&str; 2] = ["payroll-app", "payroll-db"];

@@ -21,9 +21,9 @@ async fn everyday_commands_reach_the_guest() -> anyhow::Result<()> {
     cluster
         .does(&format!("vm screenshot pc {folder}/pc.png"))
         .await?;
-    let mut picture =
-        png::Decoder::new(std::fs::File::open(format!("{folder}/pc.png"))?).read_info()?;
-    let mut pixels = vec![0; picture.output_buffer_size()];
+    let file = std::io::Cursor::new(std::fs::read(format!("{folder}/pc.png"))?);
+    let mut picture = png::Decoder::new(file).read_info()?;
+    let mut pixels = vec![0; picture.output_buffer_size().unwrap()];
     picture.next_frame(&mut pixels)?;
     ensure!(pixels.iter().any(|byte| *byte != 0), "its screen is black");
     changes_at_once(&cluster).await?;

@@ -179,7 +179,7 @@ impl ClusterState {
         }
         let known = self.vm_mut(vm)?;
         known.moved_at_ms = entry.at_ms;
-        known.home = Some(node).filter(|_| !resumes);
+        known.home = (!resumes).then_some(node);
         if was_running {
             known.desired = Desired::Running;
         }

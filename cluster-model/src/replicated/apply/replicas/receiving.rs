@@ -169,7 +169,7 @@ impl ClusterState {
             self.add_point(entry, vm, point)?;
         }
         let receiving = &mut self.replica_mut(vm)?.receiving;
-        receiving.pass = Some(pass).filter(|_| !is_complete);
+        receiving.pass = (!is_complete).then_some(pass);
         if is_complete {
             receiving.base = Some(pass.id);
         }

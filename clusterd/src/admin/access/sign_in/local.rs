@@ -38,7 +38,7 @@ pub(super) async fn verify(
         }
         let opened = open(&key, name, factor)?;
         use_code(factor, &opened, &proof.code, now_ms)?;
-        secret = Some(opened).filter(|_| changes_password);
+        secret = changes_password.then_some(opened);
     }
     let mut recovery_codes = Vec::new();
     if !proof.totp_secret.is_empty() {

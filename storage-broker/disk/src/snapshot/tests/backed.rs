@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use host_util::lock::MutexExt;
-use rand::Rng;
+use rand::RngExt;
 
 use super::storage::{self, Handle, Storage, Write, pass};
 use crate::backed::{BackedDisk, BackingFiles, FillProgress};

@@ -9,7 +9,7 @@ use cluster_model::ids::SnapshotId;
 use futures::future::{join_all, try_join_all};
 use host_util::lock::MutexExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::storage::{Handle, Storage, Write, pass, read};
 use crate::disk::{Disk, DiskError};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use host_util::lock::MutexExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use crate::disk::{

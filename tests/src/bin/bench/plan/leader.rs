@@ -291,7 +291,7 @@ impl Agent {
             self.log.state().settings.heartbeat_ms.into(),
         ));
         let mut renewed = Instant::now();
-        for sequence in 1.. {
+        for sequence in 1..u64::MAX {
             beats.tick().await;
             let request = HeartbeatRequest {
                 node_id: self.node.0,

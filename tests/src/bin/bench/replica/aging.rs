@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 use clusterctl::local::processes_of;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use tests::cluster::Setup;
 use tests::figures::{self, median};
 use tests::measure::{Samples, cpu_s};
