@@ -80,6 +80,8 @@ const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 16;
 
 fn main() -> ExitCode {
+    // mimalloc disables transparent huge pages for this process and its children, but guest memory needs them.
+    let _ = nix::sys::prctl::set_thp_disable(false);
     if let Some(error) = confine::child::Launch::become_it() {
         eprintln!("vmm: {error}");
         return ExitCode::FAILURE;

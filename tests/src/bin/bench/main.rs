@@ -69,6 +69,8 @@ enum Bench {
 
 /// Starts no runtime, because some benchmarks must enter a namespace before they create threads.
 fn main() -> anyhow::Result<()> {
+    // Plain QEMU gets transparent huge pages as Baton's guests do, although mimalloc has disabled them.
+    nix::sys::prctl::set_thp_disable(false)?;
     let matches = Cli::command().get_matches();
     let Cli { json, bench } = Cli::from_arg_matches(&matches)?;
     let result = &mut figures::Result::new(matches.subcommand_name().unwrap_or_default());

@@ -59,7 +59,12 @@ async fn qemu_is_confined_supervised_and_required() -> anyhow::Result<()> {
         let pid = children(&cluster, &cluster.wait_running(VM).await?.node, program)?[0];
         let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}"));
         let status = read("status")?;
-        for line in ["Seccomp:\t2", "CapEff:\t0000000000000000", "NoNewPrivs:\t1"] {
+        for line in [
+            "Seccomp:\t2",
+            "CapEff:\t0000000000000000",
+            "NoNewPrivs:\t1",
+            "THP_enabled:\t1",
+        ] {
             ensure!(status.contains(line), "{program} has no {line}: {status}");
         }
         ensure!(
