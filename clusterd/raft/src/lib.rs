@@ -196,8 +196,6 @@ impl Options {
             max_payload_entries: ENTRIES_PER_APPEND,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.keep,
-            // Must be over `snapshot_every`, or a snapshot does not end the lag.
-            replication_lag_threshold: self.snapshot_every.saturating_add(self.keep),
             purge_batch_size: (self.keep / 4).clamp(1, 256),
             snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             install_snapshot_timeout: SNAPSHOT_TIMEOUT.as_millis() as u64,

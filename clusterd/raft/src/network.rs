@@ -34,11 +34,10 @@ use super::piggyback::{CommitPiggyback, LogEnd};
 use super::snapshot::SnapshotData;
 use super::state::Snapshot;
 use super::types::{Member, TypeConfig, Vote};
-use super::wire::{self, AppendRequest};
+use super::wire::{self, AppendRequest, VoteMessage};
 use crate::MESSAGE_BYTES_MAX;
 
-/// An append fails after one to two of these without a reply. That tolerates disk stalls; heartbeats detect a dead peer
-/// sooner.
+/// An append or a heartbeat fails after one to two of these without a reply. That tolerates disk stalls.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that refuses an append stream is tried again after this.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
@@ -149,10 +148,10 @@ impl Client {
     async fn ask_vote(
         &self,
         kind: u8,
-        rpc: &VoteRequest<TypeConfig>,
+        rpc: VoteRequest<TypeConfig>,
         option: &RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let request = wire::json_request(self.target, kind, rpc).map_err(broken);
+        let request = wire::json_request(self.target, kind, &VoteMessage::new(rpc)).map_err(broken);
         let answer = self
             .ask(option, request, |mut client, request| async move {
                 client.vote(request).await
@@ -216,8 +215,7 @@ impl NetStreamAppend<TypeConfig> for Client {
             let target = self.target;
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
-            // The connection keeps polling the requests after their answers are abandoned. It would then take entries
-            // from the next stream, and the leader would never learn that the follower has stored them.
+            // The connection would keep polling the requests after their answers are abandoned.
             let (open, abandoned) = oneshot::channel();
             let input = CommitPiggyback::new(input, self.log_end.clone()).take_until(abandoned);
             let requests = tokio_stream::StreamExt::map_while(input, move |request| {
@@ -236,8 +234,7 @@ impl NetStreamAppend<TypeConfig> for Client {
             let answers = match opened.await {
                 Ok(Ok(answers)) => answers.into_inner(),
                 Ok(Err(status)) => {
-                    // Delay the error, because openraft retries at once and would be refused thousands of times per
-                    // second.
+                    // Delay the error, so that openraft's retries do not flood the peer.
                     tokio::time::sleep(REFUSED_PAUSE).await;
                     return Err(self.refused(&status));
                 }
@@ -297,7 +294,7 @@ impl NetVote<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ask_vote(0, &rpc, &option).await
+        self.ask_vote(0, rpc, &option).await
     }
 
     async fn pre_vote(
@@ -305,7 +302,7 @@ impl NetVote<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.ask_vote(1, &rpc, &option).await
+        self.ask_vote(1, rpc, &option).await
     }
 }
 

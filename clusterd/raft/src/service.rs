@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
 use proto::peer::RaftMessage;
 use proto::peer::raft_server::{Raft as RaftRpc, RaftServer};
 use tonic::{Request, Response, Status, Streaming};
@@ -15,7 +16,7 @@ use super::machine::Machine;
 use super::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotData};
 use super::state::{Snapshot, StateMachine};
 use super::types::TypeConfig;
-use super::wire::{self, SnapshotHead};
+use super::wire::{self, SnapshotHead, VoteMessage};
 use crate::MESSAGE_BYTES_MAX;
 
 /// A follower whose disk has stalled applies committed entries from memory, which keeps its lease. After this time it
@@ -107,8 +108,9 @@ impl<M: Machine> RaftRpc for RaftService<M> {
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let payload = request.into_inner().payload;
-        let (kind, rpc): (u8, VoteRequest<TypeConfig>) =
+        let (kind, message): (u8, VoteMessage) =
             wire::parse_json(self.body_for_node(&payload)?).map_err(malformed)?;
+        let rpc = message.into_request(self.raft.metrics().borrow_watched().vote);
         let vote = match kind {
             0 => self.raft.vote(rpc).await,
             1 => self.raft.pre_vote(rpc).await,

@@ -5,6 +5,7 @@
 //! cannot be undone, and the election needs a quorum of working disks. The leader therefore requires proof of one:
 //! the other voters must have stored an entry that it could not.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use cluster_model::NodeId;
@@ -19,7 +20,7 @@ use super::types::TypeConfig;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A leader that still grants leases tolerates a stall of this length.
 const LONG_STALL: Duration = Duration::from_secs(5);
-/// A voter whose last reply is older may have failed since.
+/// A voter whose last reply is older may have failed since, and so may the disk of one that lags for longer.
 const REPLY_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// Responds to stalls until the log stops.
@@ -40,17 +41,19 @@ pub(super) async fn supervise<M: Machine>(raft: Raft<M>, store: LogStore) {
         }
         let Some(stall) = &mut stall else { continue };
         let metrics = raft.metrics().borrow_watched().clone();
+        let others = other_voters(&metrics);
         let progress = Progress {
             unwritten: store.unwritten(),
             applied: metrics.last_applied.map(|last| last.index),
             committed: metrics.cluster_committed.map(|last| last.index),
             is_backlogged: store.is_backlogged(),
+            newest_stored: others.iter().filter_map(|voter| voter.stored).max(),
         };
         let proof = stall.required_entry(&progress, Instant::now());
         let term = Some(metrics.current_term);
         if metrics.state == ServerState::Leader
             && transferred_term != term
-            && let Some(to) = proof.and_then(|index| successor(&other_voters(&metrics), index))
+            && let Some(to) = proof.and_then(|index| successor(&others, index))
         {
             transferred_term = term;
             tracing::warn!(to = %NodeId(to), "transferring the leadership, because the Raft log's disk has stalled");
@@ -66,6 +69,8 @@ struct Progress {
     applied: Option<u64>,
     committed: Option<u64>,
     is_backlogged: bool,
+    /// The last durable entry of the most advanced other voter.
+    newest_stored: Option<u64>,
 }
 
 /// One disk operation that has not finished in time.
@@ -75,6 +80,10 @@ struct Stall {
     lagged_at: Option<Option<u64>>,
     /// The log's end when the stall became long. Later entries prove that other disks work at that time.
     long_from: Option<u64>,
+    /// The values of `newest_stored` that the other voters may still lack.
+    recent: VecDeque<(Instant, Option<u64>)>,
+    /// The entry that every working disk has stored by now. A reply to a heartbeat proves nothing about the disk.
+    overdue: u64,
 }
 
 impl Stall {
@@ -83,20 +92,32 @@ impl Stall {
             since,
             lagged_at: None,
             long_from: None,
+            recent: VecDeque::new(),
+            overdue: 0,
         }
     }
 
     /// If a transfer is due, returns the entry that the other voters must have stored.
     fn required_entry(&mut self, progress: &Progress, now: Instant) -> Option<u64> {
+        self.recent.push_back((now, progress.newest_stored));
+        while let Some((_, stored)) = self
+            .recent
+            .pop_front_if(|(at, _)| now - *at >= REPLY_AGE_MAX)
+        {
+            self.overdue = self.overdue.max(stored.unwrap_or(0));
+        }
         let lags_at = (progress.applied < progress.committed).then_some(progress.applied);
         let lagged_at = std::mem::replace(&mut self.lagged_at, lags_at);
         // A lease is granted only after the committed entries are applied.
         let cannot_apply = lags_at.is_some() && lags_at == lagged_at;
         if cannot_apply || progress.is_backlogged {
-            return Some(progress.unwritten.start);
+            return Some(progress.unwritten.start.max(self.overdue));
         }
         let is_long = now.duration_since(self.since) >= LONG_STALL;
-        is_long.then(|| *self.long_from.get_or_insert(progress.unwritten.end))
+        is_long.then(|| {
+            self.overdue
+                .max(*self.long_from.get_or_insert(progress.unwritten.end))
+        })
     }
 }
 
@@ -162,6 +183,7 @@ mod tests {
             applied: Some(applied),
             committed: Some(committed),
             is_backlogged: false,
+            newest_stored: None,
         }
     }
 
@@ -176,6 +198,22 @@ mod tests {
         let late = since + LONG_STALL;
         assert_eq!(stall.required_entry(&progress(20, 20), late), Some(21));
         assert_eq!(stall.required_entry(&progress(25, 25), late), Some(21));
+    }
+
+    #[test]
+    fn voter_whose_disk_stalls_later_does_not_count() {
+        let since = Instant::now();
+        let mut stall = Stall::new(since);
+        let backlogged = |newest| Progress {
+            is_backlogged: true,
+            newest_stored: Some(newest),
+            ..progress(11, 11)
+        };
+        assert_eq!(stall.required_entry(&backlogged(20), since), Some(10));
+        assert_eq!(
+            stall.required_entry(&backlogged(30), since + REPLY_AGE_MAX),
+            Some(20)
+        );
     }
 
     #[test]

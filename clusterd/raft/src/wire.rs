@@ -12,7 +12,7 @@
 //! ```
 //! Every request carries the target's node ID, because its address may have been reassigned to another node.
 
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest};
 use proto::peer::RaftMessage;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,35 @@ pub(super) struct SnapshotHead {
     pub vote: Vote,
     pub meta: SnapshotMeta,
     pub bytes: u64,
+}
+
+/// A vote request that all releases understand. Up to 0.2.0, they mark a leadership transfer with a flag alone.
+#[derive(Serialize, Deserialize)]
+pub(super) struct VoteMessage {
+    #[serde(flatten)]
+    request: VoteRequest<TypeConfig>,
+    #[serde(default)]
+    leadership_transfer: bool,
+}
+
+impl VoteMessage {
+    pub fn new(request: VoteRequest<TypeConfig>) -> VoteMessage {
+        let leadership_transfer = request.leadership_transfer_from.is_some();
+        VoteMessage {
+            request,
+            leadership_transfer,
+        }
+    }
+
+    /// Attributes a transfer that names no leader to the receiver's. That is safe, because no read relies on a leader's lease.
+    pub fn into_request(mut self, own_vote: Vote) -> VoteRequest<TypeConfig> {
+        if self.leadership_transfer {
+            self.request
+                .leadership_transfer_from
+                .get_or_insert(own_vote);
+        }
+        self.request
+    }
 }
 
 fn addressed(target: u64) -> Vec<u8> {
@@ -195,6 +224,30 @@ mod tests {
         assert_eq!(back.entries, request.entries);
         for cut in 0..body.len() {
             assert!(parse_append_request(&body[..cut]).is_err(), "cut at {cut}");
+        }
+    }
+
+    #[test]
+    fn leadership_transfer_crosses_releases() {
+        let leader = Vote::new_committed(4, 2);
+        for from in [None, Some(leader)] {
+            let request = VoteRequest {
+                vote: Vote::new(5, 1),
+                last_log_id: Some(log_id(9)),
+                leadership_transfer_from: from,
+            };
+            let mut json = serde_json::to_value(VoteMessage::new(request.clone())).unwrap();
+            assert_eq!(json["leadership_transfer"], from.is_some());
+            let read = |json: &serde_json::Value, own| {
+                from_json::<VoteMessage>(&to_json(json).unwrap())
+                    .unwrap()
+                    .into_request(own)
+            };
+            assert_eq!(read(&json, Vote::new_committed(7, 3)), request);
+            json.as_object_mut()
+                .unwrap()
+                .remove("leadership_transfer_from");
+            assert_eq!(read(&json, leader), request);
         }
     }
 
