@@ -15,8 +15,7 @@ use crate::rig::{Rig, eventually, long_leases, short_leases};
 
 /// The programs under test, or why the test cannot run.
 fn programs() -> Result<(PathBuf, PathBuf), String> {
-    let folder = std::env::current_exe().unwrap();
-    let folder = folder.ancestors().nth(2).unwrap();
+    let folder = PathBuf::from(env!("CARGO_BIN_EXE_clusterd")).with_file_name("");
     let (vmm, broker) = (folder.join("vmm"), folder.join("storage-broker"));
     for program in [&vmm, &broker] {
         if !program.is_file() {

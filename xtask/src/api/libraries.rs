@@ -18,7 +18,8 @@ pub struct Libraries {
     pub products: Vec<Product>,
     /// The compiled file of each crate name.
     files: BTreeMap<String, PathBuf>,
-    search_path: PathBuf,
+    /// Cargo gives each compiled crate its own directory.
+    search_paths: BTreeSet<PathBuf>,
 }
 
 /// A library of the workspace, outside `tests/`.
@@ -103,13 +104,15 @@ impl Libraries {
             }
         }
         candidates.sort_unstable();
+        let directory = |(.., file): &(_, _, &str)| Path::new(file).with_file_name("");
+        let search_paths = candidates.iter().map(directory).collect();
         let best_last = candidates.into_iter();
         Ok(Libraries {
             products,
             files: best_last
                 .map(|(_, name, file)| (name.into(), file.into()))
                 .collect(),
-            search_path: target.join("debug/deps"),
+            search_paths,
         })
     }
 
@@ -118,7 +121,9 @@ impl Libraries {
         let mut command =
             Command::new(std::env::var_os(tool.to_uppercase()).unwrap_or(tool.into()));
         command.args(["--edition=2024", "--crate-type=lib"]);
-        command.arg(format!("-Ldependency={}", self.search_path.display()));
+        for path in &self.search_paths {
+            command.arg(format!("-Ldependency={}", path.display()));
+        }
         for (name, file) in self.files.iter().filter(|(name, _)| is_selected(name)) {
             command.arg(format!("--extern={name}={}", file.display()));
         }

@@ -114,7 +114,7 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
-    let built = std::env::current_exe()?.with_file_name("..");
+    let built = clusterctl::local::program("clusterd")?.with_file_name("");
     for program in ["vmm", "storage-broker"] {
         symlink(built.join(program), folder.path().join(program))?;
     }
