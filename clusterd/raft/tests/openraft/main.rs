@@ -134,6 +134,7 @@ async fn begin(
 ) -> openraft::Raft<Types, Machine> {
     let config = Config {
         enable_tick: false,
+        enable_elect: false,
         enable_leader_restore: Some(false),
         heartbeat_interval: 80,
         election_timeout_min: 200,
