@@ -71,13 +71,10 @@ pub struct SetupError(#[from] rustls::Error);
 /// holds. All three suites are secure, so speed decides.
 pub fn provider() -> CryptoProvider {
     #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
-    let mut provider = ring::default_provider();
-    provider.cipher_suites = suites(aes_is_fast());
-    // rustls prefers P-384, which is many times slower.
-    provider
-        .kx_groups
-        .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    provider
+    CryptoProvider {
+        cipher_suites: suites(aes_is_fast()),
+        ..ring::default_provider()
+    }
 }
 
 fn suites(aes_is_fast: bool) -> Vec<SupportedCipherSuite> {

@@ -150,10 +150,6 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    // rustls prefers P-384, which is many times slower.
-    provider
-        .kx_groups
-        .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
     Arc::new(provider)
 }
 
@@ -242,15 +238,4 @@ pub fn root_store<'p>(pems: impl IntoIterator<Item = &'p str>) -> Result<RootCer
         }
     }
     Ok(store)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn x25519_is_preferred() {
-        assert_eq!(
-            super::provider().kx_groups[0].name(),
-            rustls::NamedGroup::X25519
-        );
-    }
 }

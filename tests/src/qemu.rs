@@ -351,7 +351,7 @@ fn certificates(folder: &Path) -> anyhow::Result<()> {
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::DigitalSignature,
     ];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     std::fs::write(
         folder.join("ca-cert.pem"),
         authority.self_signed(&key)?.pem(),
@@ -367,7 +367,7 @@ fn certificates(folder: &Path) -> anyhow::Result<()> {
             KeyUsagePurpose::KeyEncipherment,
         ];
         params.extended_key_usages = vec![purpose];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &issuer)?;
         std::fs::write(folder.join(format!("{name}-cert.pem")), certificate.pem())?;
         std::fs::write(folder.join(format!("{name}-key.pem")), key.serialize_pem())?;

@@ -76,7 +76,8 @@ impl Identity {
     /// If the system has no random numbers.
     pub fn draw() -> Result<Identity, IdentityError> {
         let failed = |error: &dyn fmt::Display| IdentityError(error.to_string());
-        let pair = KeyPair::generate().map_err(|error| failed(&error))?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| failed(&error))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params

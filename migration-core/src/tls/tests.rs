@@ -172,11 +172,3 @@ async fn other_alpn_is_rejected() {
         assert!(accepted.is_err());
     }
 }
-
-#[test]
-fn x25519_is_preferred() {
-    assert_eq!(
-        super::provider().kx_groups[0].name(),
-        rustls::NamedGroup::X25519
-    );
-}

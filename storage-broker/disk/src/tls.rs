@@ -177,14 +177,9 @@ impl Hash for ClientTls {
 }
 
 /// Returns the cryptography provider explicitly, so that no process-wide default applies.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 pub fn provider() -> Arc<CryptoProvider> {
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
-    let mut provider = rustls::crypto::ring::default_provider();
-    // rustls prefers P-384, which is many times slower.
-    provider
-        .kx_groups
-        .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    Arc::new(provider)
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 pub(crate) type NeedsIdentity =
@@ -237,15 +232,4 @@ pub fn server_name(host: &str) -> Result<ServerName<'static>, ClientTlsError> {
 
 fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text.into())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn x25519_is_preferred() {
-        assert_eq!(
-            super::provider().kx_groups[0].name(),
-            rustls::NamedGroup::X25519
-        );
-    }
 }
