@@ -209,11 +209,15 @@ async fn dead_leader_fails_over_without_loss() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn daemon_leaves_huge_pages_to_guests() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(1)).await?;
-    let pid = cluster.local.nodes[0].pid;
-    let read = |file| std::fs::read_to_string(format!("/proc/{pid}/{file}"));
-    ensure!(!read("smaps")?.contains(" hg "), "it asks for huge pages");
-    // QEMU inherits this setting.
-    ensure!(!read("status")?.contains("THP_enabled:\t0"));
+    let daemon = cluster.local.nodes[0].pid;
+    let maps = std::fs::read_to_string(format!("/proc/{daemon}/smaps"))?;
+    ensure!(!maps.contains(" hg "), "it asks for huge pages");
+    // The daemon disables them for itself and its children. QEMU inherits the monitor's setting.
+    cluster.create(&TestVm::small("vm-a")).await?;
+    let monitor = cluster.monitors("n1").await?[0].pid;
+    let status = std::fs::read_to_string(format!("/proc/{monitor}/status"))?;
+    ensure!(status.starts_with("Name:\tvmm"), "{status}");
+    ensure!(!status.contains("THP_enabled:\t0"), "{status}");
     Ok(())
 }
 

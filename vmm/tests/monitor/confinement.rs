@@ -68,8 +68,6 @@ async fn root_monitor_runs_without_privileges() {
         assert_eq!(status(&proc, set), "0000000000000000", "{set}");
     }
     assert_eq!(status(&proc, "NoNewPrivs"), "1");
-    let huge_pages = |folder: &Path| status(folder, "THP_enabled");
-    assert_eq!(huge_pages(&proc), huge_pages(Path::new("/proc/self")));
     for namespace in ["mnt", "ipc", "uts"] {
         let of = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/{namespace}")).unwrap();
         assert_ne!(of(&status_now.pid.to_string()), of("self"), "{namespace}");
