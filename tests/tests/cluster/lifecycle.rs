@@ -214,10 +214,13 @@ async fn daemon_leaves_huge_pages_to_guests() -> anyhow::Result<()> {
     ensure!(!maps.contains(" hg "), "it asks for huge pages");
     // The daemon disables them for itself and its children. QEMU inherits the monitor's setting.
     cluster.create(&TestVm::small("vm-a")).await?;
-    let monitor = cluster.monitors("n1").await?[0].pid;
-    let status = std::fs::read_to_string(format!("/proc/{monitor}/status"))?;
-    ensure!(status.starts_with("Name:\tvmm"), "{status}");
-    ensure!(!status.contains("THP_enabled:\t0"), "{status}");
+    let monitors: Vec<String> = clusterctl::local::processes_of(&cluster.local.nodes[0].folder)
+        .iter()
+        .flat_map(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")))
+        .filter(|status| status.starts_with("Name:\tvmm"))
+        .collect();
+    ensure!(!monitors.is_empty());
+    ensure!(!monitors.concat().contains("THP_enabled:\t0"));
     Ok(())
 }
 
