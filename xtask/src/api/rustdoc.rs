@@ -10,8 +10,8 @@ use super::libraries::Libraries;
 use super::syntax::identifier;
 use crate::build;
 
-/// The version of the JSON format that Rust 1.95 writes.
-const FORMAT_VERSION: u64 = 57;
+/// The version of the JSON format that Rust 1.100 writes.
+const FORMAT_VERSION: u64 = 61;
 
 /// Describes each library, including its hidden items.
 pub fn describe(libraries: &Libraries) -> anyhow::Result<Vec<Value>> {
@@ -37,7 +37,7 @@ pub fn describe(libraries: &Libraries) -> anyhow::Result<Vec<Value>> {
         let version = &described["format_version"];
         ensure!(
             *version == FORMAT_VERSION,
-            "rustdoc writes format {version} instead of {FORMAT_VERSION}; record with Rust 1.95, or update xtask/src/api"
+            "rustdoc writes format {version} instead of {FORMAT_VERSION}; record with Rust 1.100, or update xtask/src/api"
         );
         crates.push(described);
     }
