@@ -272,12 +272,11 @@ async fn a_busy_guest_migrates_only_with_throttling() -> anyhow::Result<()> {
         return Ok(());
     };
     cluster.shell(VM, "worker pause 5").await?;
-    // These limits are so tight that even a guest that is short of CPU time exceeds them.
-    let tight = "--transport tcp --bandwidth 10MiB --downtime-max-ms 50 --hot-guest leave";
-    let id = begin(&cluster, tight).await?;
+    // Even a guest that is short of CPU time dirties memory faster than this.
+    let options = "--transport tcp --bandwidth 8MiB --downtime-max-ms 300";
+    let id = begin(&cluster, &format!("{options} --hot-guest leave")).await?;
     let view = cluster.wait_migration(&id).await?;
     ensure!(view.reason.contains("does not converge"), "{view:?}");
-    let options = "--transport tcp --bandwidth 20MiB --downtime-max-ms 200";
     let view = migrate(&cluster, options).await?;
     ensure!(view.why_stopped_copying.contains("throttled"), "{view:?}");
     Ok(())
