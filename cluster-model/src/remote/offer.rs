@@ -101,7 +101,16 @@ impl ClusterState {
     /// Lists what a VM loses when it leaves this cluster.
     pub fn departure_warnings(&self, vm: &Vm, options: &MigrationOptions) -> Vec<String> {
         let (rules, schedules) = self.policies_of(vm);
-        let rules = rules.iter().map(|name| format!("rule {name} stays behind"));
+        let rules = rules.into_iter().map(|name| {
+            let mut rule = self.rules[name].clone();
+            if !rule.forget(vm.id) {
+                format!("rule {name} will be removed, because it has no effect without this VM; set it again if the VM returns")
+            } else if rule.terms().covers(vm.id, &vm.spec.tags) {
+                format!("rule {name} stays behind")
+            } else {
+                format!("rule {name} stays behind without this VM; add the VM again if it returns")
+            }
+        });
         let schedules = schedules.iter();
         let schedules = schedules.map(|name| format!("backup schedule {name} stays behind"));
         let mut warnings: Vec<String> = rules.chain(schedules).collect();

@@ -535,3 +535,30 @@ fn an_offer_omits_the_cordon_of_its_source() {
     scene.a.done(crate::Command::Scheduling(cordon));
     assert!(!scene.export().1.node.cordoned);
 }
+
+#[test]
+fn departure_says_what_becomes_of_each_rule() {
+    use crate::replicated::state::{GeneralRule, Rule, RuleEffect};
+
+    let Scene { mut a, web, .. } = scene();
+    let [db, app] = [101, 102].map(VmId);
+    a.state.vms.get_mut(&web).unwrap().spec.tags = [name("shop")].into();
+    for (vms, tags, expected) in [
+        (vec![web, db], vec![], "rule apart will be removed, "),
+        (vec![web, db, app], vec![], "add the VM again if it returns"),
+        (vec![web], vec![name("shop")], "rule apart stays behind\n"),
+    ] {
+        let rule = Rule::from(GeneralRule {
+            effect: RuleEffect::AntiAffinity,
+            soft: false,
+            vms: vms.into_iter().collect(),
+            tags: tags.into_iter().collect(),
+            nodes: Default::default(),
+            labels: Default::default(),
+        });
+        a.state.rules.insert(name("apart"), rule);
+        let warnings = a.state.departure_warnings(a.vm(web), &Default::default());
+        let text = warnings.join("\n") + "\n";
+        assert!(text.contains(expected), "{text}");
+    }
+}
