@@ -134,6 +134,10 @@ impl Score {
             self.memory_permille % 10,
             counted(self.machines as usize, "VM")
         );
+        if self.fill_steps > self.memory_permille / FILL_STEP_PERMILLE {
+            let percent = self.fill_steps * FILL_STEP_PERMILLE / 10;
+            words.push_str(&format!(", CPU at least {percent} %"));
+        }
         for (is, word) in [
             (self.failed_here, "an earlier start failed here"),
             (self.not_preferred, "not preferred"),

@@ -304,3 +304,17 @@ fn a_plan_does_not_promise_the_same_room_twice() {
     let no_place = best_node_in(&fleet, world.vm(other), &BTreeSet::new()).expect_err("no room");
     assert!(no_place.for_want_of_room());
 }
+
+#[test]
+fn explanation_names_cpu_load_where_it_counts() {
+    let mut world = World::new(2, 1_024);
+    let vm = world.create("web", 64);
+    let busy = Observed {
+        nodes: [(NodeId(1), cpu(620))].into(),
+        ..Observed::default()
+    };
+    let choice = best_node(&world.state, world.vm(vm), &BTreeSet::new(), &busy).unwrap();
+    let words = |at: usize| choice.considered[at].1.as_ref().unwrap().words();
+    assert!(!words(0).contains("CPU"), "{}", words(0));
+    assert!(words(1).contains("CPU at least 60 %"), "{}", words(1));
+}
