@@ -241,6 +241,43 @@ fn every_command_in_a_sentence_exists() {
     assert!(count > 50 && problems.is_empty(), "{problems:#?}");
 }
 
+/// A message may name a command alone. If it gives any argument, it must give all that are required.
+#[test]
+fn every_command_in_a_message_works_as_written() {
+    let crates = "cli cluster-model clusterd clusterd/web monitor-core storage-broker vmm";
+    let files = crates.split(' ').map(|it| root().join(it).join("src"));
+    let (mut problems, mut count) = (Vec::new(), 0);
+    let mut command = Args::command();
+    for file in files.flat_map(sources) {
+        let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
+        if !path.ends_with(".rs") || path.contains("test") || path.contains("manual") {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).unwrap().replace(". ", "\n");
+        let product = text.split("mod tests {").next().unwrap();
+        for rest in product.split(": clusterctl ").skip(1) {
+            let ends = ['"', '\\', ',', '`', '(', ')', '\n'];
+            let arguments = rest.split(ends).next().unwrap().trim_end_matches('.');
+            let line = words(&format!("clusterctl {arguments}"));
+            let Err(error) = command.try_get_matches_from_mut(line) else {
+                continue;
+            };
+            let names = |start: &str| error.to_string().contains(start);
+            let is_wrong = match error.kind() {
+                ErrorKind::InvalidSubcommand => !names("{"),
+                ErrorKind::UnknownArgument => names("argument '--"),
+                ErrorKind::MissingRequiredArgument => {
+                    arguments.contains("--") || arguments.contains('{')
+                }
+                _ => false,
+            };
+            problems.extend(is_wrong.then(|| format!("{path}: {arguments}")));
+            count += 1;
+        }
+    }
+    assert!(count > 20 && problems.is_empty(), "{problems:#?}");
+}
+
 fn option_row(arg: &Arg) -> String {
     let value = arg.get_value_names().and_then(<[_]>::first);
     let value = value.filter(|_| arg.get_action().takes_values());

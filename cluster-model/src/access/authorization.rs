@@ -108,7 +108,7 @@ impl fmt::Display for Needs {
         match self {
             Needs::Role(role) => write!(
                 f,
-                "it requires the role {0}; ask an admin for a token: clusterctl token create --role {0}",
+                "it requires the role {0}; ask an admin for a token: clusterctl token create USER --role {0}",
                 role.as_str()
             ),
             Needs::Tags(tags) => write!(

@@ -409,8 +409,12 @@ impl AlertEvaluator<'_> {
             AlertKind::TokenEnds(id) => {
                 let token = state.trust.access_tokens.get(id);
                 let user = token.map_or_else(String::new, |token| token.user.to_string());
+                let role = token.map_or("ROLE", |token| token.role.as_str());
+                // Every team that shares a tag reads this, so it does not name the others.
+                let is_limited = token.is_some_and(|token| !token.tags.is_empty());
+                let tags = if is_limited { " --tag TAG" } else { "" };
                 format!(
-                    "the access token {id} of {user} expires soon; create a new one: clusterctl token create {user}"
+                    "the access token {id} of {user} expires soon; create a new one: clusterctl token create {user} --role {role}{tags}"
                 )
             }
             AlertKind::BackupsFail => format!(

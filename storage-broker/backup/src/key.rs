@@ -22,7 +22,9 @@ pub struct BackupKey([u8; 32]);
 pub enum KeyError {
     #[error("a backup key consists of 64 hexadecimal digits")]
     Malformed,
-    #[error("{backup} is encrypted; provide the backup key with the ID {needed}")]
+    #[error(
+        "{backup} is encrypted; provide the backup key with the ID {needed} (in clusterctl: --key-file)"
+    )]
     Missing { backup: String, needed: String },
     #[error("wrong backup key: {backup} needs the key with the ID {needed}, not {given}")]
     Wrong {

@@ -88,6 +88,7 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
         text(&copy, "name")
     );
     cluster.refuses(&restore, "E-KEY").await?;
+    cluster.refuses(&restore, "--key-file").await?;
     cluster
         .does(&format!("{restore} --key-file {old_key}"))
         .await?;

@@ -87,7 +87,14 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
         )
         .await?;
 
+        west.does("vm create db-test --no-start").await?;
+        west.refuses("replica test db", "vm rename db-test NEW")
+            .await?;
+        west.does("vm rename db-test new").await?;
+        west.does("-y vm delete new").await?;
         west.does("replica test db").await?;
+        west.refuses("replica test db", "replica test db --end")
+            .await?;
         // The test guest's blocks name its VM, so only `lifecycle` can check a clone's data.
         west.wait_running("db-test").await?;
         west.does("-y replica test other --end").await?;

@@ -155,8 +155,8 @@ fn token_alert_ends_at_expiry() {
         world.done(Command::CreateAccessToken {
             id: id.into(),
             user: name("ann"),
-            role: Role::Admin,
-            tags: BTreeSet::new(),
+            role: Role::Operator,
+            tags: [name("shop")].into(),
             secret_hash: hash(id),
             expires_at_ms: made_ms + days * DAY_MS,
         });
@@ -172,6 +172,9 @@ fn token_alert_ends_at_expiry() {
     };
     assert_eq!(expiring(&mut world, 1), [""; 0]);
     assert_eq!(expiring(&mut world, 21), ["short"]);
+    let advice = "token create ann --role operator --tag TAG";
+    let alerts = of_state(&world.state);
+    assert!(alerts.iter().any(|it| it.says.ends_with(advice)));
     assert_eq!(expiring(&mut world, 31), [""; 0]);
     assert_eq!(expiring(&mut world, 61), ["long"]);
     assert_eq!(expiring(&mut world, 91), [""; 0]);

@@ -123,7 +123,7 @@ messages! {
     // apply/trust.rs
     AuthorityNeedsOneRoot "a new authority must have exactly one root"
     AuthorityCreated(fingerprint) "certificate authority created with the root {fingerprint}"
-    LimitJoinTokens "join tokens (revoke some: clusterctl join-tokens list)"
+    LimitJoinTokens "join tokens (revoke some: clusterctl node join-tokens list)"
     JoinTokenCreated(id, node, role) "join token {id} created for {node} as {role}"
     JoinTokenRevoked(id, node) "join token {id} for {node} revoked"
     LimitAddress "address (bytes)"
@@ -139,7 +139,7 @@ messages! {
     UserAdded(name, role) "user {name} added with role {role}"
     UserChanged(name) "user {name} changed"
     UserRemoved(name) "user {name} removed"
-    UserExists(name) "{name} already exists; change it with: clusterctl user set {name}"
+    UserExists(name) "{name} already exists; to see how to change it: clusterctl user set --help"
     UserChangedMeanwhile(name) "{name} was changed by another request; try again"
     DirectorySet(servers) "directory sign-in now uses {servers}"
     DirectoryRemoved "directory sign-in is off"

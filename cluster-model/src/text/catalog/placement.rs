@@ -36,7 +36,7 @@ messages! {
     FailbackIncomplete(name, vms)
         "failback to {name} is complete except for {vms}; to try again: clusterctl uncordon {name} --failback"
     NoFailback "not the target of a failback"
-    HintStartFailback "to start one: clusterctl uncordon --failback"
+    HintStartFailback "to start one: clusterctl uncordon NODE --failback"
     NoVmReturns "no VMs will return"
     OneVmReturns "1 VM will return"
     VmsReturn(more) "{more} VMs will return"

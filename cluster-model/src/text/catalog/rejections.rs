@@ -15,7 +15,7 @@ messages! {
     TokenExpiresAtOnce "the token would expire immediately; use a longer --ttl"
     JoinTokenExists(node, id)
         "a join token for `{node}` already exists; use it, or revoke it first: clusterctl node join-tokens revoke {id}"
-    UnknownJoinToken(id) "there is no join token {id}; try: clusterctl join-tokens list"
+    UnknownJoinToken(id) "there is no join token {id}; try: clusterctl node join-tokens list"
     InvalidJoinToken "this join token is not valid; create a new one on a cluster member: clusterctl node add"
     JoinTokenExpired(node)
         "the join token for `{node}` has expired; create a new one on a cluster member: clusterctl node add {node}"

@@ -50,8 +50,9 @@ impl AccountsService {
         password::check(&name, &request.password)?;
         let exists = self.admin.state().sign_in.users.contains_key(&name);
         if exists && self.admin.answered(&change)?.is_none() {
-            let message =
-                format!("user `{name}` already exists; change it with: clusterctl user set {name}");
+            let message = format!(
+                "user `{name}` already exists; to see how to change it: clusterctl user set --help"
+            );
             return Err(status(Code::AlreadyExists, "E-EXISTS", message));
         }
         let user = User {

@@ -157,10 +157,13 @@ impl ReplicasService {
     ) -> Result<(String, ReplicaCommand), Status> {
         let name =
             Name::new(format!("{}-test", vm.name)).map_err(|error| invalid(error.to_string()))?;
-        if state.vm_named(&name).is_some() {
-            return Err(invalid(format!(
-                "{name} already exists; to end an earlier test: clusterctl replica test --end"
-            )));
+        if let Some(other) = state.vm_named(&name) {
+            let advice = if other.spec.tags.iter().any(|tag| tag.as_str() == TEST_TAG) {
+                format!("end that test: clusterctl replica test {} --end", vm.name)
+            } else {
+                format!("it is not a test clone, so rename it: clusterctl vm rename {name} NEW")
+            };
+            return Err(invalid(format!("{name} already exists; {advice}")));
         }
         let view = crate::admin::views::vm(state, &Default::default(), &vm.at_snapshot(point));
         let mut wanted = view.spec.unwrap_or_default();

@@ -275,7 +275,7 @@ impl Stored {
                     format!("volume {}, which you can scan", disk.volume_name)
                 });
             problems.push(format!(
-                "these files are outdated, because the disks moved to {place}. To use them anyway, run `volume retain`, and attach them with: clusterctl vm create --disk VOLUME:existing:FILE"
+                "these files are outdated, because the disks moved to {place}. To use them anyway, run `volume retain`, and attach them with: clusterctl vm create NAME --disk VOLUME:existing:FILE"
             ));
         }
         for disk in &mut spec.disks {
@@ -312,7 +312,7 @@ impl Stored {
             match listings[&volume.name].get(&disk.path) {
                 Some(size_bytes) => (disk.existing, disk.size_bytes, disk.image) = (true, *size_bytes, String::new()),
                 None if disk.existing => problems.push(format!(
-                    "{} is missing on {}; attach the other files with: clusterctl vm create --disk VOLUME:existing:FILE",
+                    "{} is missing on {}; attach the other files with: clusterctl vm create NAME --disk VOLUME:existing:FILE",
                     disk.path, volume.name
                 )),
                 None => disk.path.clear(),

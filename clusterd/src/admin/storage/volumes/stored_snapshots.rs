@@ -119,7 +119,7 @@ impl AdminService {
         );
         let Some(recovery) = history.recovery(&state, &vm, &files) else {
             let message = format!(
-                "{} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create --disk VOLUME:existing:FILE",
+                "{} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create NAME --disk VOLUME:existing:FILE",
                 vm.name
             );
             return Err(status(Code::FailedPrecondition, "E-SNAPSHOT", message));
