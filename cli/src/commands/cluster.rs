@@ -153,6 +153,8 @@ enum AssignmentError {
     Syntax(String),
     #[error("there is no setting `{name}`; the settings are: {}", known.join(", "))]
     UnknownSetting { name: String, known: Vec<String> },
+    #[error("there is no setting `{name}`; did you mean {similar}?")]
+    MistypedSetting { name: String, similar: &'static str },
     #[error(
         "this node's release has no setting `{0}`; upgrade all nodes, then run: clusterctl cluster upgrade finalize"
     )]
@@ -176,9 +178,14 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), Assignmen
             return Err(AssignmentError::Syntax(word.clone()));
         };
         if !known.contains_key(name) {
-            return Err(AssignmentError::UnknownSetting {
-                name: name.into(),
-                known: known.keys().cloned().collect(),
+            let mut similar = super::explain::suggestions(name).into_iter();
+            let name = name.into();
+            return Err(match similar.find(|it| known.contains_key(*it)) {
+                Some(similar) => AssignmentError::MistypedSetting { name, similar },
+                None => AssignmentError::UnknownSetting {
+                    name,
+                    known: known.keys().cloned().collect(),
+                },
             });
         }
         let json = serde_json::from_str::<Value>(value)
@@ -388,6 +395,12 @@ fn summary_text(s: &ClusterStatusReply, nodes: &[NodeView]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistyped_setting_gets_a_suggestion() {
+        let error = parse_settings(&["balance-level=low".into()]).unwrap_err();
+        assert!(error.to_string().ends_with("did you mean balance_level?"));
+    }
 
     #[test]
     fn status_names_the_nodes_that_are_out_of_service() {

@@ -162,7 +162,7 @@ fn find(typed: &str) -> Option<Topic> {
 }
 
 /// The topics that contain the text or differ from it by a typing error, closest first.
-fn suggestions(typed: &str) -> Vec<&'static str> {
+pub(super) fn suggestions(typed: &str) -> Vec<&'static str> {
     let typed = normalize(typed);
     let mut near: Vec<(usize, &str)> = topics()
         .filter_map(|topic| {

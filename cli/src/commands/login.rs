@@ -198,6 +198,14 @@ async fn save(
     {
         endpoint.servers = target::merge(&known.servers, &endpoint.servers);
     }
+    if let Some(last) = logins.login(&name)
+        && !last.user.eq_ignore_ascii_case(user)
+    {
+        client::warn(format!(
+            "context {name} now acts as {user} instead of {}; for a separate context, sign in with -C NEW-NAME and a node's address",
+            last.user
+        ));
+    }
     logins.contexts.put(&name, Entry::of(&endpoint));
     logins.record(&name, user, &token);
     logins.save(path)?;

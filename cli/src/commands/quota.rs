@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{Quota, QuotaListRequest, QuotaSetRequest, QuotaView};
 
-use crate::client::CliError;
+use crate::client::{self, CliError};
 use crate::commands::remote::{Limit, count, limit};
 use crate::commands::vm::{parse_bytes, parse_mib};
 use crate::{Context, output};
@@ -65,6 +65,7 @@ impl Limits {
     }
 }
 
+const MIB: u64 = 1 << 20;
 const HEADER: [&str; 5] = ["TAG", "VCPUS", "MEMORY", "STORAGE", "MAX PRIORITY"];
 
 pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
@@ -86,6 +87,11 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             let before = known.quotas.into_iter().find(|view| view.tag == tag);
             let quota = limits.over(before.and_then(|view| view.quota).unwrap_or_default());
             let done = api.quota_set(request(&tag, Some(quota))).await?;
+            if let Some(Limit(Some(bytes @ 1..MIB))) = limits.max_storage {
+                client::warn(format!(
+                    "the storage quota is only {bytes} bytes; a plain number means bytes, so use a size such as 200GiB"
+                ));
+            }
             let words =
                 format!("✔ set the quota of tag {tag}; to see its usage: clusterctl quota list");
             c.print(&done.into_inner(), words)
@@ -104,7 +110,7 @@ fn row(view: &QuotaView) -> Vec<String> {
         Some(max) => format!("{} of {}", format(used), format(max)),
         None => format(used),
     };
-    let mebibytes = |mib: u64| output::bytes(mib.saturating_mul(1 << 20));
+    let mebibytes = |mib: u64| output::bytes(mib.saturating_mul(MIB));
     let priority = quota.priority_max.map(|max| max.to_string());
     vec![
         view.tag.clone(),

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{ArgAction, ArgGroup, Subcommand, ValueEnum};
-use proto::admin::{Rule, RuleKind, RuleListRequest, RuleSetRequest};
+use proto::admin::{NodeView, Rule, RuleKind, RuleListRequest, RuleSetRequest};
 
 use super::node::{label, labels_text};
 use crate::Context;
-use crate::client::{CliError, Connection};
+use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
 use crate::replacement::{self, list_or, options};
 
@@ -232,6 +232,12 @@ async fn save(
     if !replacement::confirm(c, &format!("rule {name}"), &old, &as_options(&rule))? {
         return Ok(ExitCode::FAILURE);
     }
+    // The cluster accepts such a rule while it covers no VM.
+    let has_no_node = rule.nodes.is_empty()
+        && !rule.labels.is_empty()
+        && (super::node::list(connection).await)
+            .is_ok_and(|nodes| !nodes.iter().any(|node| has_labels(node, &rule)));
+    let labels = labels_text(&rule.labels);
     let request = RuleSetRequest {
         change: c.change(),
         rule: Some(rule),
@@ -239,6 +245,11 @@ async fn save(
         create_only: false,
     };
     let done = connection.api.rule_set(request).await?.into_inner();
+    if has_no_node {
+        client::warn(format!(
+            "no node is labeled {labels}; correct the rule, or label one: clusterctl node label NODE KEY=VALUE"
+        ));
+    }
     c.show(&done, format!("✔ rule {name} is set"))?;
     if c.output == Format::Table {
         // The change is made, so a failed lookup must not fail the command.
@@ -247,6 +258,11 @@ async fn save(
         print_violations(&rules)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn has_labels(node: &NodeView, rule: &Rule) -> bool {
+    let mut labels = rule.labels.iter();
+    labels.all(|(key, value)| node.labels.get(key) == Some(value))
 }
 
 fn as_options(rule: &Rule) -> Vec<String> {

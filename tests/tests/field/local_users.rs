@@ -142,6 +142,10 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
     let home = Workstation::of_ann(&cluster, &learners[0]).await?;
     let create = "vm create web --no-start --tag shop";
     home.ctl(create).await?.ended(0)?;
+    for verb in ["revert", "delete"] {
+        let mut terminal = home.terminal(&format!("vm snapshot {verb} web typo"))?;
+        terminal.wait_for("web has no snapshot typo").await?;
+    }
     home.refuses("user list", 4, "E-DENIED").await?;
     ensure!(!cluster.does("token list").await?.contains(" ann "));
     ensure!(cluster.does("token sessions").await?.contains(" ann "));
@@ -177,7 +181,15 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
     let users = cluster.ctl_at(&leader, &["user", "list", "--json"]).await?;
     ensure!(users.json()?[0]["sessions"] == 0, "{users:?}");
     // The context still pins the root, and knows the user.
-    home.ctl(LOGIN).await?.ended(0)?;
+    let again = home.ctl(LOGIN).await?.ended(0)?;
+    ensure!(!again.err.contains("instead of"), "{again:?}");
+    let add = home.expand("user add bob --role viewer --password-file ~/plain");
+    let add = Vec::from_iter(add.split(' '));
+    cluster.ctl_at(&leader, &add).await?.ended(0)?;
+    for (user, warning) in [("bob", "bob instead of ann"), ("ann", "ann instead of bob")] {
+        let other = home.ctl(&format!("{LOGIN} -u {user}")).await?.ended(0)?;
+        ensure!(other.err.contains(warning), "{other:?}");
+    }
     let remove = ["user", "remove", "ann", "--yes"];
     cluster.ctl_at(&leader, &remove[..3]).await?.ended(2)?;
     cluster.ctl_at(&leader, &remove).await?.ended(0)?;

@@ -184,6 +184,17 @@ async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::R
         "br0,52:54:00:aa:bb:cc",
     ];
     cluster.ctl(&first).await?.ended(0)?;
+    cluster.does("node label n1 gpu=yes").await?;
+    for (line, warns) in [
+        ("quota set lab --max-storage 200", true),
+        ("quota set lab --max-storage 200GiB", false),
+        ("rule set a possible-owners --tag lab --label gpu=yse", true),
+        ("rule set b possible-owners --tag ml --label gpu=yes", false),
+    ] {
+        let output = cluster.ctl(&Vec::from_iter(line.split(' '))).await?;
+        let output = output.ended(0)?;
+        ensure!(output.err.contains("warning") == warns, "{output:?}");
+    }
     for (words, code, says) in [
         ("vm show nope", 3, "E-NOTFOUND"),
         ("vm start nope", 3, "E-NOTFOUND"),

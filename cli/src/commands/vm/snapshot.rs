@@ -2,6 +2,7 @@
 
 mod schedule;
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -155,7 +156,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             }
         }
         Command::Delete { vm, name } => {
-            if !output::confirm(c.yes, &format!("Delete snapshot {name} of {vm}?"))? {
+            let question = format!("Delete snapshot {name} of {vm}?");
+            if !confirm(c, &mut connection, (&vm, &name), &question).await? {
                 return Ok(ExitCode::FAILURE);
             }
             let changed =
@@ -180,7 +182,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let question = format!(
                 "Revert the disks of {vm} to {name}? Later writes are lost, unless another snapshot has them."
             );
-            if !output::confirm(c.yes, &question)? {
+            if !confirm(c, &mut connection, (&vm, &name), &question).await? {
                 return Ok(ExitCode::FAILURE);
             }
             let known = find(&mut connection, &vm).await?.snapshots;
@@ -282,6 +284,28 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
 /// Derives a repeatable request ID for each snapshot, because one command may change several.
 fn change(c: &Context, action: SnapshotAction, name: &str) -> Option<Change> {
     c.change_of(&format!("{}-{name}", action as i32))
+}
+
+/// Asks about a snapshot, unless it does not exist.
+async fn confirm(
+    c: &Context,
+    connection: &mut Connection,
+    (vm, name): (&str, &str),
+    question: &str,
+) -> Result<bool, CliError> {
+    // Without a terminal, scripts keep getting the error that asks for `--yes`.
+    if !c.yes && std::io::stdin().is_terminal() {
+        let snapshots = find(connection, vm).await?.snapshots;
+        if !snapshots.iter().any(|it| it.name == name) {
+            return Err(CliError::Refused {
+                code: "E-NOTFOUND".into(),
+                message: format!(
+                    "{vm} has no snapshot {name}; try: clusterctl vm snapshot list {vm}"
+                ),
+            });
+        }
+    }
+    output::confirm(c.yes, question)
 }
 
 pub(crate) async fn send_action(
