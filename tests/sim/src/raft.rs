@@ -432,7 +432,8 @@ impl<C: Clone> Raft<C> {
                     };
                 }
                 self.longest = self.longest.max(last);
-                if vote > self.vote {
+                // A refusal for the leader that this node already voted for does not end a pre-vote.
+                if vote.leader() > self.vote.leader() {
                     self.accept(Vote {
                         committed: false,
                         ..vote

@@ -47,3 +47,22 @@ fn pre_vote_prevents_election_livelock() {
     assert_eq!(rounds_until_a_leader(Raft::probe), Some(0));
     assert_eq!(rounds_until_a_leader(Raft::campaign), None);
 }
+
+#[test]
+fn only_a_refusal_for_a_later_leader_ends_a_pre_vote() {
+    let vote = |term, node, committed| Vote {
+        term,
+        node,
+        committed,
+    };
+    for (refusal, campaigns) in [(vote(1, 0, true), true), (vote(1, 2, true), false)] {
+        let [mut asker, mut refuser, granter] =
+            [1, 2, 0].map(|node| Raft::<u64>::new(node, 3, Vec::new()));
+        refuser.vote = refusal;
+        let asked = vote(2, 1, false);
+        asker.probe();
+        asker.take_in(2, refuser.voted(asked, true, false));
+        asker.take_in(0, granter.voted(asked, true, true));
+        assert_eq!(asker.vote == asked, campaigns, "{refusal:?}");
+    }
+}
