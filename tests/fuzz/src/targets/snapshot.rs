@@ -38,9 +38,7 @@ fn run(data: &[u8]) {
         None => {}
         Some((0, text)) => {
             if let Ok(state) = serde_json::from_slice::<ClusterState>(text) {
-                cluster::decide_everything(&state);
-                block_on(render_views(&state));
-                same_after_a_snapshot(&state);
+                check_stored(&state);
             }
         }
         Some((1, text)) => entries(text),
@@ -48,9 +46,7 @@ fn run(data: &[u8]) {
             let mut state = cached(&STATE, cluster::state);
             disturb(&mut state, &mut Input(changes));
             if let Ok(state) = cluster_model::json::decode_value::<ClusterState>(&state) {
-                cluster::decide_everything(&state);
-                block_on(render_views(&state));
-                same_after_a_snapshot(&state);
+                check_stored(&state);
             }
         }
         Some((_, changes)) => commands(Input(changes)),
@@ -105,7 +101,22 @@ fn entries(text: &[u8]) {
     same_after_a_snapshot(&state);
 }
 
+/// Checks a decoded state, unless no log can produce it.
+fn check_stored(state: &ClusterState) {
+    if has_nodes_under_their_ids(state) {
+        cluster::decide_everything(state);
+        block_on(render_views(state));
+        same_after_a_snapshot(state);
+    }
+}
+
+/// The scheduler's binary search relies on this, and [`same_after_a_snapshot`] checks that entries preserve it.
+fn has_nodes_under_their_ids(state: &ClusterState) -> bool {
+    state.nodes.iter().all(|(id, node)| *id == node.id)
+}
+
 fn same_after_a_snapshot(state: &ClusterState) {
+    assert!(has_nodes_under_their_ids(state), "a node has another ID");
     let text = serde_json::to_vec(state).expect("a state has a JSON form");
     let again: ClusterState = serde_json::from_slice(&text).expect("a snapshot can be read");
     assert!(again == *state, "a snapshot gives another state back");
