@@ -349,7 +349,7 @@ pub(crate) const BACKUP_VOLUMES_LAST: u32 = 5;
 /// The levels that this build supports.
 pub const LEVELS: Levels = Levels {
     oldest: FIRST,
-    newest: 5,
+    newest: SAFE_DEFAULTS,
 };
 
 /// The range assumed for a node that has not reported one.
@@ -371,3 +371,7 @@ impl Levels {
 
 /// The event of a changed setting names both values, instead of calling one the default.
 pub(crate) const SETTING_VALUES: u32 = 5;
+
+/// No default loses or exposes data: the trash keeps its promise, rules outlive their VMs, access ends with its holder,
+/// and an upgraded cluster has the protections of a new one.
+pub const SAFE_DEFAULTS: u32 = 6;

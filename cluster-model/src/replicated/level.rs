@@ -35,7 +35,7 @@ pub use crate::feature_levels::{
     STORAGE_MOVES, TEMPORARY_SNAPSHOTS, TRANSPORTS, TRASH, UNIQUE_FILE_NAMES, USED_TRANSPORTS,
     WATCHDOGS,
 };
-pub use crate::feature_levels::{BLANK_TEST_DISKS, FILE_RECORDS, REPLICAS};
+pub use crate::feature_levels::{BLANK_TEST_DISKS, FILE_RECORDS, REPLICAS, SAFE_DEFAULTS};
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{ClusterState, HardwareRevision, Node, VolumeKind};
