@@ -29,7 +29,8 @@ def served_certificate(port: int) -> str:
 
 def assert_cluster_works(cluster: Cluster, stubs: Stubs, vm: str) -> None:
     """clusterctl, other gRPC clients and the nodes must still get the cluster's certificate."""
-    cluster.ctl("--server", cluster.node("n2").address, "--token", cluster.token, "vm", "create", vm, "--no-start")
+    create = ["vm", "create", vm, "--self-check", "--no-start"]
+    cluster.ctl("--server", cluster.node("n2").address, "--token", cluster.token, *create)
     with open_channel(cluster, cluster.node("n1").address, cluster.token) as channel:
         assert stubs.AdminStub(channel).VmList(stubs.admin.VmListRequest(name=vm)).vms
 

@@ -32,7 +32,7 @@ def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
 def start_vm(cluster: Cluster, name: str, *options: str) -> None:
     """Starts a test guest that writes to its disk, on n1."""
     guest = ["--memory", "32", "--working-set", "16", "--dirty-rate", "1", "--disk", f"{VOLUME}:16MiB"]
-    cluster.ctl("vm", "create", name, "--no-start", *guest, *options)
+    cluster.ctl("vm", "create", name, "--self-check", "--no-start", *guest, *options)
     cluster.ctl("vm", "start", name, "--on", "n1")
 
 

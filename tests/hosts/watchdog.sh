@@ -54,7 +54,7 @@ fi
 mkdir -m 1777 /run/shared
 clusterctl volume add shared dir:/run/shared
 # A paused VM arms the watchdog too, and needs no emulated CPU time.
-clusterctl vm create db --memory 32 --disk shared:16MiB --no-start
+clusterctl vm create db --self-check --memory 32 --disk shared:16MiB --no-start
 clusterctl vm start db --on n1
 clusterctl vm pause db
 has_holder

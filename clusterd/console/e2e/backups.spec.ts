@@ -7,7 +7,7 @@ import { distantTime } from "./support/times.ts";
 
 test("an encrypted backup is restored in place, and the previous disks return", async ({ admin: page, cluster }) => {
   const disk = async () => (await cluster.json<{ disks: { path: string }[] }>("vm", "show", "kept")).disks[0]?.path;
-  await cluster.ctl("vm", "create", "kept", "--memory", "64", "--disk", "vol-a:8MiB");
+  await cluster.ctl("vm", "create", "kept", "--self-check", "--memory", "64", "--disk", "vol-a:8MiB");
   await cluster.ctl("vm", "stop", "kept", "--force", "--yes");
   const original = await disk();
 

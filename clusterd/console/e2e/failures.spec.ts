@@ -62,7 +62,8 @@ test("the console lists the VMs that need a quorum, and sets a VM's isolation re
   cluster,
 }) => {
   await cluster.runVm("fenced", "n1");
-  await cluster.ctl("vm", "create", "diskless", "--memory", "32", "--dirty-rate", "1", "--working-set", "1");
+  const guest = ["--self-check", "--dirty-rate", "1", "--working-set", "1"];
+  await cluster.ctl("vm", "create", "diskless", "--memory", "32", ...guest);
   await page.goto("/#/ha");
   const card = page.getByRole("region", { name: "Without a quorum" });
   await expect(card.getByRole("link")).toHaveText(["diskless"]);

@@ -225,7 +225,7 @@ async fn invalid_vms(cluster: &TestCluster) -> anyhow::Result<()> {
     ];
     for (arguments, words) in cases {
         let output = cluster
-            .ctl(&[&["vm", "create"], arguments].concat())
+            .ctl(&[&["vm", "create", "--self-check"], arguments].concat())
             .await?;
         refused(&format!("vm create {arguments:?}"), &output, words)?;
     }
@@ -340,6 +340,7 @@ async fn invalid_migrations(
             "vm",
             "create",
             "local",
+            "--self-check",
             "--memory",
             "64",
             "--working-set",

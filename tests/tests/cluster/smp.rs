@@ -9,7 +9,14 @@ const MOVES: usize = 3;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vm_with_four_vcpus_migrates_intact() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(2)).await?;
-    let create = ["vm", "create", "vm-a", "--working-set", "32"];
+    let create = [
+        "vm",
+        "create",
+        "vm-a",
+        "--self-check",
+        "--working-set",
+        "32",
+    ];
     // Invalid specifications are refused before a monitor starts.
     for (wrong, words) in [
         (

@@ -12,7 +12,7 @@ async fn ordinary_mistakes_get_advice() -> anyhow::Result<()> {
         response.ended(exit)
     };
     cluster.does("cordon n2").await?;
-    let create = "vm create db --memory 64 --disk vol-a:8MiB --on n2";
+    let create = "vm create db --self-check --memory 64 --disk vol-a:8MiB --on n2";
     advises(create, 0, "migrate db --to n2").await?;
     cluster.stop("db").await?;
     advises("vm start db --on n2", 0, "migrate db --to n2").await?;

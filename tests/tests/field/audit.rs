@@ -34,7 +34,7 @@ async fn changes_refusals_and_downloads_are_audited() -> anyhow::Result<()> {
     let ann = query(&cluster, "token create ann --role admin").await?;
     let bob = query(&cluster, "token create bob --role viewer").await?;
 
-    ctl(&ann, "vm create web --memory 64 --no-start")
+    ctl(&ann, "vm create web --self-check --memory 64 --no-start")
         .await?
         .ended(0)?;
     cluster.add_decoys().await?;

@@ -12,7 +12,7 @@ async fn a_new_team_gets_the_earlier_backups() -> anyhow::Result<()> {
     let hr = token(&cluster, "ann --role operator --tag hr").await?;
     cluster.does("team set hr --volume vol-a").await?;
     cluster
-        .does("vm create db --memory 32 --disk vol-a:4MiB --tag shop")
+        .does("vm create db --self-check --memory 32 --disk vol-a:4MiB --tag shop")
         .await?;
     cluster.does("vm backup db --to-volume vol-a").await?;
     let list = format!("{hr} -o json backup list --volume vol-a");

@@ -42,13 +42,15 @@ async fn stp_and_missing_bridges_are_reported() -> anyhow::Result<()> {
         "{text}"
     );
 
-    output("vm create app --memory 64 --disk vol-a:16MiB --nic typo --no-start").await?;
+    output("vm create app --self-check --memory 64 --disk vol-a:16MiB --nic typo --no-start")
+        .await?;
     let start = "vm start app --timeout 10s";
     cluster.refuses(start, "n1 has no bridge br9").await?;
     output("vm stop app").await?;
     output("vm delete app -y").await?;
 
-    output("vm create web --memory 64 --disk vol-a:16MiB --nic lan --no-start").await?;
+    output("vm create web --self-check --memory 64 --disk vol-a:16MiB --nic lan --no-start")
+        .await?;
     output("vm start web --on n1").await?;
     output("drain n3 -y").await?;
     let commands = [

@@ -87,7 +87,7 @@ async fn two_dev_clusters_run_side_by_side() -> anyhow::Result<()> {
             context = up["context"].as_str().context("a context")?.to_owned();
             ctl(
                 home,
-                &format!("-C {context} vm create web --memory 64 --disk vol-a:8MiB"),
+                &format!("-C {context} vm create web --self-check --memory 64 --disk vol-a:8MiB"),
             )
             .await?
             .ended(0)?;

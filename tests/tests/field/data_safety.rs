@@ -40,7 +40,7 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
     for (vm, more) in [("old", ""), ("efi", " --disk vol-a:4MiB")] {
         cluster
             .does(&format!(
-                "vm create {vm} --memory 64 --disk vol-a:8MiB{more}"
+                "vm create {vm} --self-check --memory 64 --disk vol-a:8MiB{more}"
             ))
             .await?;
         cluster.stop(vm).await?;
@@ -62,7 +62,9 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
             .refuses(&apply(&cluster, "new", &disk)?, "would overwrite")
             .await?;
     }
-    cluster.does("vm create blank --no-start").await?;
+    cluster
+        .does("vm create blank --self-check --no-start")
+        .await?;
     cluster
         .refuses(
             &format!("vm set blank --add-disk vol-a:existing:{file}"),
@@ -106,7 +108,7 @@ async fn test_guest_and_empty_names_destroy_nothing() -> anyhow::Result<()> {
 async fn protected_vm_is_not_deleted() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     cluster
-        .does("vm create db --memory 64 --disk vol-a:8MiB --protected")
+        .does("vm create db --self-check --memory 64 --disk vol-a:8MiB --protected")
         .await?;
     let advice = "vm set db --protected=false";
     cluster.refuses("-y vm delete db", advice).await?;

@@ -12,7 +12,8 @@ async fn drain_explains_its_wait_and_gives_up() -> anyhow::Result<()> {
     })
     .await?;
     cluster.arm("n2", "agent.before_claim=hold")?;
-    let create = "vm create db --memory 32MiB --working-set 2 --disk vol-a:8MiB --no-start";
+    let create =
+        "vm create db --self-check --memory 32MiB --working-set 2 --disk vol-a:8MiB --no-start";
     cluster.does(create).await?;
     cluster.does("--no-wait vm start db --on n2").await?;
     wait_until("db on n2", async || {

@@ -20,7 +20,11 @@ const BLOCK: usize = 4096;
 /// Starts a VM with a second disk that its guest does not use.
 async fn machine(cluster: &TestCluster) -> anyhow::Result<()> {
     let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:16MiB"];
-    let create = [&["vm", "create", "db", "--memory", "64"], &disks[..]].concat();
+    let create = [
+        &["vm", "create", "db", "--self-check", "--memory", "64"],
+        &disks[..],
+    ]
+    .concat();
     cluster.ctl(&create).await?.ended(0)?;
     cluster.wait_progress("db").await?;
     Ok(())

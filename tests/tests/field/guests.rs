@@ -107,7 +107,11 @@ async fn migration_checks_cpu_features() -> anyhow::Result<()> {
     .await?;
     let create = |name, model| {
         let sizes = ["--disk", "vol-a:16MiB", "--memory", "64MiB", "--no-start"];
-        [&["vm", "create", name, "--cpu-model", model], &sizes[..]].concat()
+        [
+            &["vm", "create", name, "--self-check", "--cpu-model", model],
+            &sizes[..],
+        ]
+        .concat()
     };
     for (name, model) in [("any", "common"), ("quick", "host")] {
         cluster.ctl(&create(name, model)).await?.ended(0)?;

@@ -123,7 +123,7 @@ async fn open_streams_end_when_their_token_loses_access(
     cluster: &TestCluster,
 ) -> anyhow::Result<()> {
     cluster
-        .does("vm create db --memory 32 --tag red --tag blue")
+        .does("vm create db --self-check --memory 32 --tag red --tag blue")
         .await?;
     let request = TokenCreateRequest {
         change: Some(change(None, "")),
@@ -195,7 +195,7 @@ async fn removing_a_node_with_local_disks_needs_force() -> anyhow::Result<()> {
         ))
         .await?;
     cluster
-        .does("vm create archive --disk local:1MiB --no-start")
+        .does("vm create archive --self-check --disk local:1MiB --no-start")
         .await?;
     let drained = cluster.does("drain n3").await?;
     ensure!(drained.contains("(archive)"), "{drained}");

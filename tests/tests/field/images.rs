@@ -221,7 +221,11 @@ async fn live_clone_is_a_point_in_time_copy() -> anyhow::Result<()> {
 async fn disk_grows_online_and_after_migration() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(2)).await?;
     let disks = ["--disk", "vol-a:16MiB", "--disk", "vol-a:16MiB"];
-    let create = [&["vm", "create", "db", "--memory", "64"], &disks[..]].concat();
+    let create = [
+        &["vm", "create", "db", "--self-check", "--memory", "64"],
+        &disks[..],
+    ]
+    .concat();
     cluster.ctl(&create).await?.ended(0)?;
     cluster.wait_progress("db").await?;
     let grow = async |size: &str| {

@@ -186,7 +186,7 @@ async fn slow_setgid_export_with_small_wtmax_works() -> anyhow::Result<()> {
 
     site.cluster
         .refuses(
-            "vm create huge --memory 128 --disk nas:17TiB",
+            "vm create huge --self-check --memory 128 --disk nas:17TiB",
             "a file this large",
         )
         .await?;
@@ -197,7 +197,7 @@ async fn slow_setgid_export_with_small_wtmax_works() -> anyhow::Result<()> {
     site.server.throttle(4 << 20).await?;
     site.cluster
         .does(&format!(
-            "--no-wait vm create db --memory 128 --working-set 16 --disk nas:96MiB:{}",
+            "--no-wait vm create db --self-check --memory 128 --working-set 16 --disk nas:96MiB:{}",
             image.path().display()
         ))
         .await?;

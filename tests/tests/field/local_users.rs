@@ -140,7 +140,7 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
     let mut cluster = TestCluster::start(Setup::nodes(2)).await?;
     let (leader, learners) = followers(&cluster).await?;
     let home = Workstation::of_ann(&cluster, &learners[0]).await?;
-    let create = "vm create web --no-start --tag shop";
+    let create = "vm create web --self-check --no-start --tag shop";
     home.ctl(create).await?.ended(0)?;
     for verb in ["revert", "delete"] {
         let mut terminal = home.terminal(&format!("vm snapshot {verb} web typo"))?;

@@ -97,7 +97,7 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
     let cluster = start(1, &lun).await?;
     ensure!(san(&cluster).await?.fence_class == "none");
     cluster
-        .does("vm create db --no-start --disk san:1MiB --disk san:1GiB")
+        .does("vm create db --self-check --no-start --disk san:1MiB --disk san:1GiB")
         .await?;
     let (_export, disk) = export(&cluster, &lun.folder.path().join("db.nbd")).await?;
     // Each write allocates 1 MiB.
@@ -112,7 +112,10 @@ async fn full_lun_pauses_its_writer_until_it_grows() -> anyhow::Result<()> {
         let text = alert(&cluster, "storage-refuses").await?;
         ensure!(text.contains("san: the LUN is full"), "{text}");
         cluster
-            .refuses("vm create more --no-start --disk san:1MiB", "full")
+            .refuses(
+                "vm create more --self-check --no-start --disk san:1MiB",
+                "full",
+            )
             .await?;
         anyhow::Ok(lun.file.set_len(1024 * MIB)?)
     };
@@ -145,7 +148,7 @@ async fn a_slow_listing_continues_while_its_volume_responds() -> anyhow::Result<
     let cluster = start(1, &lun).await?;
     let log = cluster.local.nodes[0].folder.join("clusterd.log");
     cluster
-        .does("vm create db --no-start --disk san:1MiB")
+        .does("vm create db --self-check --no-start --disk san:1MiB")
         .await?;
     cluster.does("vm prepare db").await?;
     for (failpoint, line, call) in [
@@ -168,7 +171,7 @@ async fn a_slow_listing_continues_while_its_volume_responds() -> anyhow::Result<
 async fn hold_map_until(lun: &Lun, message: &str) -> anyhow::Result<TestCluster> {
     let cluster = start(1, lun).await?;
     cluster
-        .does("vm create db --no-start --disk san:1MiB --disk san:8GiB")
+        .does("vm create db --self-check --no-start --disk san:1MiB --disk san:8GiB")
         .await?;
     let log = cluster.local.nodes[0].folder.join("clusterd.log");
     let count = || anyhow::Ok(std::fs::read_to_string(&log)?.matches(message).count());
@@ -185,7 +188,7 @@ async fn trimming_and_purging_return_space() -> anyhow::Result<()> {
     let lun = Lun::new(1024)?;
     let cluster = start(1, &lun).await?;
     cluster
-        .does("vm create db --no-start --disk san:1MiB --disk san:160MiB")
+        .does("vm create db --self-check --no-start --disk san:1MiB --disk san:160MiB")
         .await?;
     let (_export, disk) = export(&cluster, &lun.folder.path().join("db.nbd")).await?;
     for number in 0..8 {
@@ -287,10 +290,10 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
     }
 
     cluster
-        .does("vm create db --no-start --disk san:1MiB")
+        .does("vm create db --self-check --no-start --disk san:1MiB")
         .await?;
     cluster
-        .does("vm create web --no-start --disk san:1MiB")
+        .does("vm create web --self-check --no-start --disk san:1MiB")
         .await?;
     let path = cluster.vm("db").await?.disks[0].path.clone();
     let record = 32 * MIB + 4096 * lun.listed(&path, 3).await?.parse::<u64>()?;
@@ -313,7 +316,7 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
     cluster.does("vm stop --force web").await?;
     super::run("cp", &[&lun.path, &copy])?;
     cluster
-        .does("vm create late --no-start --disk san:1MiB")
+        .does("vm create late --self-check --no-start --disk san:1MiB")
         .await?;
     for (url, is_outdated) in [
         (format!("lun:{}", copy.display()), true),
@@ -335,6 +338,8 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
         lun.file.write_all_at(&vec![0; 64 << 20], offset)?;
     }
     other.does(&add).await?;
-    other.does("vm create db --disk san:1MiB").await?;
+    other
+        .does("vm create db --self-check --disk san:1MiB")
+        .await?;
     lun.check().await?.ended(0).map(drop)
 }

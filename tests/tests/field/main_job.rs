@@ -133,8 +133,7 @@ async fn create_database(cluster: &TestCluster, nic: &str) -> anyhow::Result<()>
 /// Fills the guest's node with a VM that may not move, and waits until the automatic balancer has moved the guest.
 async fn overload_until_balanced(cluster: &TestCluster) -> anyhow::Result<()> {
     let node = cluster.vm("db").await?.node;
-    let create =
-        "vm create ballast --no-start --no-nic --auto-migrate false --working-set 1 --dirty-rate 1";
+    let create = "vm create ballast --self-check --no-start --no-nic --auto-migrate false --working-set 1 --dirty-rate 1";
     cluster
         .does(&format!("{create} --memory {BALLAST_MIB}"))
         .await?;

@@ -114,7 +114,7 @@ async fn flapping_node_is_quarantined() -> anyhow::Result<()> {
     alert(&cluster, "node-quarantined").await?;
     // A quarantined node still votes, so the cluster survives another failure.
     cluster.local.kill_node(cluster.local.index_of(&others[1])?);
-    let create = ["vm", "create", "v", "--no-start"];
+    let create = ["vm", "create", "v", "--self-check", "--no-start"];
     cluster.ctl(&create).await?.ended(0)?;
     cluster.ctl(&["uncordon", &others[0]]).await?.ended(0)?;
     wait_state(&cluster, &others[0], NodeState::Up).await
@@ -251,7 +251,7 @@ async fn node_can_change_its_address() -> anyhow::Result<()> {
     .await?;
     // The node votes from its new address.
     cluster.local.kill_node(cluster.local.index_of(&others[1])?);
-    let create = ["vm", "create", "v", "--no-start"];
+    let create = ["vm", "create", "v", "--self-check", "--no-start"];
     cluster.ctl_at(&leader, &create).await?.ended(0)?;
     Ok(())
 }
@@ -368,7 +368,7 @@ async fn two_nodes_survive_losing_the_learner() -> anyhow::Result<()> {
     let status = status(&cluster).await?;
     ensure!(status["voters"] == serde_json::json!([leader]), "{status}");
     cluster.local.kill_node(cluster.local.index_of(&others[0])?);
-    let create = ["vm", "create", "v", "--no-start"];
+    let create = ["vm", "create", "v", "--self-check", "--no-start"];
     cluster.ctl_at(&leader, &create).await?.ended(0)?;
     Ok(())
 }

@@ -15,7 +15,9 @@ pub async fn json(cluster: &TestCluster, line: &str) -> anyhow::Result<Value> {
 pub async fn stopped_vm(cluster: &TestCluster, name: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let disks = "--disk vol-a:8MiB --disk vol-a:3MiB";
     cluster
-        .does(&format!("vm create {name} --memory 64 {disks} --tag prod"))
+        .does(&format!(
+            "vm create {name} --self-check --memory 64 {disks} --tag prod"
+        ))
         .await?;
     cluster.wait_progress(name).await?;
     cluster.stop(name).await?;

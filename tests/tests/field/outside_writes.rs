@@ -27,7 +27,8 @@ async fn start_and_stop(cluster: &TestCluster) -> anyhow::Result<()> {
 
 /// Runs a VM whose second disk is on `volume`, which keeps its files in `root`.
 async fn check(cluster: &TestCluster, volume: &str, root: &Path) -> anyhow::Result<()> {
-    let create = format!("vm create db --memory 64 --disk vol-a:8MiB --disk {volume}:3MiB");
+    let create =
+        format!("vm create db --self-check --memory 64 --disk vol-a:8MiB --disk {volume}:3MiB");
     cluster.does(&create).await?;
     cluster.wait_progress("db").await?;
     cluster.stop("db").await?;

@@ -19,7 +19,9 @@ async fn a_file_that_is_too_large_keeps_no_guest_down() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::new(1, Leases::Standard)).await?;
     let gib = largest_gib(&cluster)?;
     let create = |name: &str, gib: u64| {
-        format!("vm create {name} --memory 64 --disk vol-a:16MiB --disk vol-a:{gib}GiB")
+        format!(
+            "vm create {name} --self-check --memory 64 --disk vol-a:16MiB --disk vol-a:{gib}GiB"
+        )
     };
     cluster.does(&create("db", gib)).await?;
     cluster.wait_progress("db").await?;

@@ -9,7 +9,8 @@ use tests::pair::{Pair, SHARED};
 use super::remotes::standalone_hosts;
 use super::{alert, recovery};
 
-const CREATE: &str = "vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk vol-a:4MiB";
+const CREATE: &str =
+    "vm create db --self-check --memory 32 --working-set 1 --dirty-rate 1 --disk vol-a:4MiB";
 const CLAIM: &str = "vm export db --run true";
 
 /// Reads the cluster that the shared volume names as the owner of its only VM.

@@ -71,7 +71,7 @@ async fn files_of_a_local_volume_are_handled_by_its_node() -> anyhow::Result<()>
     let add = format!("volume add own dir:{} --nodes n3", folder.path().display());
     cluster.does(&add).await?;
     cluster
-        .does("vm create db --disk own:1MiB --no-start")
+        .does("vm create db --self-check --disk own:1MiB --no-start")
         .await?;
     let path = cluster.vm("db").await?.disks[0].path.clone();
     ensure!(std::fs::metadata(folder.path().join(&path))?.len() == MIB as u64);
@@ -102,7 +102,7 @@ async fn files_of_a_local_volume_are_handled_by_its_node() -> anyhow::Result<()>
 async fn every_resize_of_a_running_vm_waits_for_its_file() -> anyhow::Result<()> {
     let cluster = one_node().await?;
     cluster
-        .does("vm create db --memory 32 --disk vol-a:4MiB --disk vol-a:1MiB")
+        .does("vm create db --self-check --memory 32 --disk vol-a:4MiB --disk vol-a:1MiB")
         .await?;
     for size_mib in 2..8 {
         let resized = cluster

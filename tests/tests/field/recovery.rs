@@ -75,7 +75,15 @@ async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     let (left, others) = followers(&cluster).await?;
     for name in ["first", "second"] {
-        let create = ["vm", "create", name, "--disk", "vol-a:1MiB", "--no-start"];
+        let create = [
+            "vm",
+            "create",
+            name,
+            "--self-check",
+            "--disk",
+            "vol-a:1MiB",
+            "--no-start",
+        ];
         cluster.ctl(&create).await?.ended(0)?;
     }
     recover_alone(&mut cluster, &left, &others).await?;
@@ -84,7 +92,7 @@ async fn sole_survivor_keeps_the_cluster_state() -> anyhow::Result<()> {
         cluster.ctl_at(&left, &show).await?.ended(0)?;
     }
     // The recovered cluster accepts changes.
-    let create = ["vm", "create", "third", "--no-start"];
+    let create = ["vm", "create", "third", "--self-check", "--no-start"];
     cluster.ctl_at(&left, &create).await?.ended(0)?;
     wait_evicted(&mut cluster, &others[0]).await
 }
@@ -140,6 +148,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
         "vm",
         "create",
         "early",
+        "--self-check",
         "--disk",
         "vol-a:1MiB",
         "--no-start",
@@ -152,7 +161,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
         .ctl(&["cluster", "backup", "verify", &backup])
         .await?
         .ended(0)?;
-    let late = ["vm", "create", "late", "--no-start"];
+    let late = ["vm", "create", "late", "--self-check", "--no-start"];
     cluster.ctl(&late).await?.ended(0)?;
     restore(&mut cluster, &backup).await?;
     cluster.ctl(&["vm", "show", "early"]).await?.ended(0)?;
@@ -350,7 +359,7 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
     for number in 0..5 {
         let name = format!("vm-{number}");
         cluster
-            .ctl(&["vm", "create", &name, "--no-start"])
+            .ctl(&["vm", "create", &name, "--self-check", "--no-start"])
             .await?
             .ended(0)?;
     }
@@ -388,7 +397,7 @@ async fn outdated_data_directory_cannot_vote() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_on_a_volume_outlives_all_hosts() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
-    let early = ["vm", "create", "early", "--no-start"];
+    let early = ["vm", "create", "early", "--self-check", "--no-start"];
     cluster.ctl(&early).await?.ended(0)?;
     let onto = ["cluster", "set", "backup_volume=vol-a"];
     cluster.ctl(&onto).await?.ended(0)?;
@@ -450,7 +459,7 @@ async fn restore_keeps_a_later_disk_size() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     cluster
-        .does("vm create db --memory 32 --disk vol-a:4MiB --disk vol-a:8MiB")
+        .does("vm create db --self-check --memory 32 --disk vol-a:4MiB --disk vol-a:8MiB")
         .await?;
     cluster
         .does(&format!("cluster backup create --to {backup}"))
@@ -475,7 +484,7 @@ async fn scan_uses_the_stored_vm_definition() -> anyhow::Result<()> {
         .does(&format!("volume add before dir:{path}/v --nodes n1"))
         .await?;
     cluster
-        .does("vm create old --memory 48 --disk before:4MiB --disk vol-a:8MiB")
+        .does("vm create old --self-check --memory 48 --disk before:4MiB --disk vol-a:8MiB")
         .await?;
     cluster.stop("old").await?;
     cluster.does("vm set old --cpu 2 --add-tag red").await?;

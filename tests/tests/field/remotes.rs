@@ -161,7 +161,8 @@ async fn pairing_is_limited_durable_and_revocable() -> anyhow::Result<()> {
         west.does("remote set east --max-memory 16MiB").await?;
         east.refuses(send, "16 MiB of memory").await?;
         west.does("remote set east --max-memory unlimited").await?;
-        west.does("vm create web --no-start --memory 32").await?;
+        west.does("vm create web --self-check --no-start --memory 32")
+            .await?;
         east.refuses(send, "--new-name").await?;
         west.does("-y vm delete web").await?;
         east.refuses("migrate web --to-cluster north", "there is no remote north")
@@ -228,8 +229,10 @@ async fn shared_volume_separates_the_clusters() -> anyhow::Result<()> {
         east.create(&tiny("web")).await?;
         east.does("vm snapshot create web first").await?;
         pair.share().await?;
-        west.does(&format!("vm create db --memory 32 --disk {SHARED}:4MiB"))
-            .await?;
+        west.does(&format!(
+            "vm create db --self-check --memory 32 --disk {SHARED}:4MiB"
+        ))
+        .await?;
         pair.has_files([3, 0]).await?;
         ensure!(!east.does("volume files vol-a").await?.contains("db"));
         ensure!(
@@ -287,10 +290,12 @@ async fn balance_and_drain_work_across_clusters() -> anyhow::Result<()> {
     let [east, west] = &pair.0;
     let outcome = async {
         for name in ["a", "b", "fixed"] {
-            east.does(&format!("vm create {name} --memory 64 --disk vol-a:4MiB"))
-                .await?;
+            east.does(&format!(
+                "vm create {name} --self-check --memory 64 --disk vol-a:4MiB"
+            ))
+            .await?;
         }
-        east.does("vm create off --memory 64 --disk vol-a:4MiB --no-start")
+        east.does("vm create off --self-check --memory 64 --disk vol-a:4MiB --no-start")
             .await?;
         let balance = "balance run --across local,west --with-storage";
         ensure!(east.does(balance).await?.contains("no VM"));
@@ -370,7 +375,7 @@ async fn a_vm_that_both_clusters_kept_raises_an_alert() -> anyhow::Result<()> {
     let pair = standalone_hosts().await?;
     let [east, west] = &pair.0;
     let outcome = async {
-        east.does("vm create web --memory 32 --disk vol-a:4MiB")
+        east.does("vm create web --self-check --memory 32 --disk vol-a:4MiB")
             .await?;
         east.arm("n1", "remote.before_tell=hold")?;
         let asked = east
@@ -438,7 +443,9 @@ async fn restore_does_not_start_a_moved_vm() -> anyhow::Result<()> {
         pair.share().await?;
         for name in ["leaves", "stays"] {
             pair.0[0]
-                .does(&format!("vm create {name} --memory 32 --disk vol-a:4MiB"))
+                .does(&format!(
+                    "vm create {name} --self-check --memory 32 --disk vol-a:4MiB"
+                ))
                 .await?;
         }
         let folder = tempfile::tempdir()?;

@@ -34,8 +34,8 @@ const STEPS: &[(&str, &[&str])] = &[
     ("network update dmz --vlan 30 --on n1=br2", &[]),
     ("network update dmz --vlan off --on n1=", &["--vlan 30", "--on n1=br2"]),
 
-    ("vm create a --no-start", &[]),
-    ("vm create b --no-start", &[]),
+    ("vm create a --self-check --no-start", &[]),
+    ("vm create b --self-check --no-start", &[]),
     ("rule set apart anti-affinity --vm a,b --soft", &[]),
     ("rule update apart --tag web --by-domain", &[]),
     ("rule set apart anti-affinity --tag web", &["--vm a", "--vm b", "--soft", "--by-domain"]),
@@ -48,7 +48,7 @@ const STEPS: &[(&str, &[&str])] = &[
     ("vm delete b --yes", &[]),
     ("backup schedule update n --tag= --keep-daily 2", &["--tag web", "--keep-daily 7"]),
     ("backup schedule update n --vm a", &["--vm b"]),
-    ("vm create b --no-start", &[]),
+    ("vm create b --self-check --no-start", &[]),
     ("vm snapshot schedule update s --keep-last 2 --at 3:00", &["--at 02:30"]),
     // The schedule must still list the deleted VM, and not this namesake.
     ("vm rename b namesake", &[]),

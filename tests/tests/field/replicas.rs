@@ -87,7 +87,8 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
         )
         .await?;
 
-        west.does("vm create db-test --no-start").await?;
+        west.does("vm create db-test --self-check --no-start")
+            .await?;
         west.refuses("replica test db", "vm rename db-test NEW")
             .await?;
         west.does("vm rename db-test new").await?;

@@ -40,10 +40,14 @@ async fn repeated_request_takes_effect_once(cluster: &TestCluster) -> anyhow::Re
     let bobs = listed.as_array().context("tokens")?.iter();
     ensure!(bobs.filter(|token| token["user"] == "bob").count() == 1);
 
-    let create = ["vm", "create", "x-1", "--no-start"];
+    let create = ["vm", "create", "x-1", "--self-check", "--no-start"];
     ctl("r-create", &create).await?.ended(0)?;
     ctl("r-create", &create).await?.ended(0)?;
-    let other = ctl("r-create", &["vm", "create", "x-2", "--no-start"]).await?;
+    let other = ctl(
+        "r-create",
+        &["vm", "create", "x-2", "--self-check", "--no-start"],
+    )
+    .await?;
     ensure!(other.refuses_with(&["E-REQUEST"]), "{other:?}");
     cluster.ctl(&["vm", "show", "x-2"]).await?.ended(3)?;
 
@@ -145,7 +149,9 @@ async fn maintenance_outlasts_a_loss_of_quorum() -> anyhow::Result<()> {
 async fn stale_output_is_reported_after_the_quorum_returns() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::new(3, Leases::Short)).await?;
     for vm in ["a", "b", "c"] {
-        cluster.does(&format!("vm create {vm} --no-start")).await?;
+        cluster
+            .does(&format!("vm create {vm} --self-check --no-start"))
+            .await?;
     }
     cluster.local.kill_node(1);
     cluster.local.kill_node(2);
@@ -179,6 +185,7 @@ async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::R
         "vm",
         "create",
         "m1",
+        "--self-check",
         "--no-start",
         "--nic",
         "br0,52:54:00:aa:bb:cc",
@@ -204,14 +211,14 @@ async fn invalid_requests_have_stable_errors(cluster: &TestCluster) -> anyhow::R
         ("vm list -o toml", 2, "toml"),
         ("node add Node4", 1, "E-NAME"),
         ("node add n1", 1, "n1"),
-        ("vm create m1 --no-start", 1, "E-EXISTS"),
+        ("vm create m1 --self-check --no-start", 1, "E-EXISTS"),
         (
-            "vm create m2 --no-start --nic br0,52:54:00:AA:BB:CC",
+            "vm create m2 --self-check --no-start --nic br0,52:54:00:AA:BB:CC",
             1,
             "m1",
         ),
         (
-            "vm create m3 --no-start --nic br0,01:00:5e:00:00:01",
+            "vm create m3 --self-check --no-start --nic br0,01:00:5e:00:00:01",
             1,
             "unicast",
         ),

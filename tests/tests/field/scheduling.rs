@@ -24,7 +24,7 @@ async fn run_vm(
 ) -> anyhow::Result<()> {
     cluster
         .does(&format!(
-            "vm create {name} --working-set 1 --dirty-rate 0 --no-start {options}"
+            "vm create {name} --self-check --working-set 1 --dirty-rate 0 --no-start {options}"
         ))
         .await?;
     cluster
@@ -122,7 +122,7 @@ async fn admission_control_warns_and_then_refuses() -> anyhow::Result<()> {
         capacity["with_reserve"] == 0 && capacity["without_reserve"] == 1,
         "{capacity}"
     );
-    let create = "vm create c --memory 600 --working-set 1 --dirty-rate 0";
+    let create = "vm create c --self-check --memory 600 --working-set 1 --dirty-rate 0";
     cluster.does("cluster set admission_policy=enforce").await?;
     cluster.refuses(create, "E-ADMISSION").await?;
     cluster.does(&format!("{create} --no-start")).await?;

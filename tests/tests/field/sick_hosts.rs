@@ -442,7 +442,7 @@ async fn whole_device_is_not_written_while_a_path_leads_to_another_lun() -> anyh
         .does("volume add store dev:/dev/mock/lun?fence=scsi-pr")
         .await?;
     cluster
-        .does("vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk store")
+        .does("vm create db --self-check --memory 32 --working-set 1 --dirty-rate 1 --disk store")
         .await?;
     keeps_running(&cluster).await?;
     array.remap_second_paths("n1", "blank");

@@ -47,7 +47,7 @@ async fn root_rotation_waits_for_a_host_that_is_off() -> anyhow::Result<()> {
         "{rotated:?}"
     );
     // A VM's start takes longer than the rotation's next step would.
-    ctl("vm create db --memory 64 --disk vol-a:8MiB").await?;
+    ctl("vm create db --self-check --memory 64 --disk vol-a:8MiB").await?;
 
     cluster.local.start_node(at)?;
     wait_until("the end of the rotation", async || {
@@ -81,7 +81,7 @@ async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
     cluster.stop("db").await?;
 
     cluster
-        .does("vm create archive --memory 32 --disk local:4MiB --no-start")
+        .does("vm create archive --self-check --memory 32 --disk local:4MiB --no-start")
         .await?;
     let kept = cluster.vm("archive").await?.disks[0].path.clone();
     cluster.does("-y vm delete archive --keep-disks").await?;

@@ -27,10 +27,10 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
     for vm in ["moved", "deleted"] {
-        let create = format!("vm create {vm} {TWO_DISKS} --no-start");
+        let create = format!("vm create {vm} --self-check {TWO_DISKS} --no-start");
         cluster.does(&create).await?;
     }
-    let create = "vm create extended --memory 32 --disk vol-a:4MiB";
+    let create = "vm create extended --self-check --memory 32 --disk vol-a:4MiB";
     cluster.does(create).await?;
     let create = format!("cluster backup create --to {backup}");
     cluster.does(&create).await?;
@@ -99,7 +99,8 @@ async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Resu
         let [east, west] = &mut pair.0;
         let folder = tempfile::tempdir()?;
         let backup = format!("vm backup db --to {}", folder.path().display());
-        east.does(&format!("vm create db {TWO_DISKS}")).await?;
+        east.does(&format!("vm create db --self-check {TWO_DISKS}"))
+            .await?;
         east.does("vm snapshot create db first").await?;
         east.stop("db").await?;
         east.does(&backup).await?;
@@ -125,7 +126,9 @@ async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_disk_is_named_and_not_recreated() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    cluster.does(&format!("vm create db {TWO_DISKS}")).await?;
+    cluster
+        .does(&format!("vm create db --self-check {TWO_DISKS}"))
+        .await?;
     cluster.stop("db").await?;
     let file = second_disk(&cluster, "db").await?;
     std::fs::remove_file(&file)?;
@@ -142,7 +145,9 @@ async fn missing_disk_is_named_and_not_recreated() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revert_without_a_snapshot_file_fails_and_can_be_cancelled() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
-    cluster.does(&format!("vm create db {TWO_DISKS}")).await?;
+    cluster
+        .does(&format!("vm create db --self-check {TWO_DISKS}"))
+        .await?;
     cluster.does("vm snapshot create db first").await?;
     let files = std::fs::read_dir(cluster.local.nfs_root())?.flatten();
     let lost = files
@@ -177,7 +182,7 @@ async fn definitions_outlive_the_identity_of_their_volume() -> anyhow::Result<()
         .does(&format!("-y volume add old dir:{}", old.display()))
         .await?;
     cluster
-        .does("vm create db --memory 48 --disk old:4MiB --no-start")
+        .does("vm create db --self-check --memory 48 --disk old:4MiB --no-start")
         .await?;
     let uuid = cluster.vm("db").await?.spec.and_then(|it| it.uuid);
     let definition = old.join(format!(

@@ -19,7 +19,9 @@ async fn busy_node(vms: &[(&str, u16)], failpoints: &str) -> anyhow::Result<Test
     let options = "--memory 32MiB --working-set 2 --dirty-rate 1 --disk vol-a:8MiB --no-start";
     for (vm, priority) in vms {
         cluster
-            .does(&format!("vm create {vm} {options} --priority {priority}"))
+            .does(&format!(
+                "vm create {vm} --self-check {options} --priority {priority}"
+            ))
             .await?;
         cluster.does(&format!("--no-wait vm start {vm}")).await?;
     }

@@ -158,7 +158,7 @@ async fn guest_on_a_full_volume_waits_and_migrates() -> anyhow::Result<()> {
     })
     .await?;
     // The disk file is sparse, so the guest's writes need new space.
-    let create = ["vm", "create", "q", "--disk", "small:16MiB"];
+    let create = ["vm", "create", "q", "--self-check", "--disk", "small:16MiB"];
     cluster.ctl(&create).await?.ended(0)?;
     let fill = folder.path().join("fill");
     let mut filling = std::fs::File::create(&fill)?;

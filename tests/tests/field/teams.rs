@@ -18,7 +18,9 @@ async fn a_team_stays_within_its_tag_and_quota() -> anyhow::Result<()> {
     cluster.does("quota set shop --max-memory 1GiB").await?;
     cluster.does("quota set hr --max-vcpus 8").await?;
     let shop = token(&cluster, "ann --role operator --tag shop").await?;
-    let create = |name: &str| format!("{shop} vm create {name} --memory 32 --no-start --tag shop");
+    let create = |name: &str| {
+        format!("{shop} vm create {name} --self-check --memory 32 --no-start --tag shop")
+    };
 
     for (options, expected) in [
         ("--tag hr", "cannot add the tag hr"),

@@ -1,4 +1,4 @@
-//! `vm create`'s default, the test guest, must not overwrite data that reached its disk after the VM was created.
+//! The test guest runs only on request, and needs a permission to overwrite data that reached its disk later.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -15,6 +15,17 @@ const REFUSAL: &str = "the test guest would overwrite data on disk 0";
 
 async fn start(nodes: u8) -> anyhow::Result<TestCluster> {
     TestCluster::start(Setup::nodes(nodes)).await
+}
+
+/// Creates a stopped test guest without that permission, as a VM file does by default.
+async fn define(cluster: &TestCluster, name: &str, disks: usize) -> anyhow::Result<()> {
+    let disks = vec!["{volume: vol-a, size_bytes: 4MiB}"; disks].join(", ");
+    let boot = "{self-check: {working_set_mib: 16, dirty_mib_s: 20}}";
+    let spec = format!("{{vcpus: 1, memory_mib: 32, boot: {boot}, disks: [{disks}]}}");
+    let file = cluster.local.plan.folder.join("vm.yaml");
+    std::fs::write(&file, format!("{{name: {name}, spec: {spec}}}"))?;
+    let apply = format!("-y vm apply --no-start -f {}", file.display());
+    cluster.does(&apply).await.map(drop)
 }
 
 async fn file(cluster: &TestCluster, vm: &str, disk: usize) -> anyhow::Result<PathBuf> {
@@ -49,11 +60,9 @@ async fn wait_for_flush(cluster: &TestCluster, vm: &str) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_blocks_the_start_until_the_advice_is_followed() -> anyhow::Result<()> {
     let cluster = start(1).await?;
-    let create = "vm create mail --memory 32 --disk vol-a:4MiB --no-start";
-    for line in [create, "vm show mail"] {
-        let output = cluster.does(line).await?;
-        ensure!(output.contains("test guest"), "{line}: {output}");
-    }
+    define(&cluster, "mail", 1).await?;
+    let shown = cluster.does("vm show mail").await?;
+    ensure!(shown.contains("test guest"), "{shown}");
     // Its own blocks are no obstacle, even in a clone.
     cluster.does("vm start mail").await?;
     wait_for_flush(&cluster, "mail").await?;
@@ -79,9 +88,7 @@ async fn data_blocks_the_start_until_the_advice_is_followed() -> anyhow::Result<
         .await?;
 
     // A clone without disks gains no permission for later ones.
-    cluster
-        .does("vm create bare --memory 32 --no-start")
-        .await?;
+    define(&cluster, "bare", 0).await?;
     cluster.does("vm clone bare twin --no-start").await?;
     cluster.does("vm set twin --add-disk vol-a:4MiB").await?;
     write_data(&cluster, "twin", 0).await?;
@@ -102,9 +109,7 @@ async fn reordered_and_recovered_disks_are_checked() -> anyhow::Result<()> {
     cluster
         .does(&format!("cluster backup create --to {backup}"))
         .await?;
-    let disks = "--disk vol-a:4MiB --disk vol-a:4MiB";
-    let create = format!("vm create mail --memory 32 {disks} --no-start");
-    cluster.does(&create).await?;
+    define(&cluster, "mail", 2).await?;
     write_data(&cluster, "mail", 1).await?;
     let removed = cluster.vm("mail").await?.disks[0].path.clone();
     cluster.does("vm set mail --remove-disk 0").await?;
@@ -128,7 +133,7 @@ async fn reordered_and_recovered_disks_are_checked() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_vm_starts_on_the_named_node() -> anyhow::Result<()> {
     let cluster = start(2).await?;
-    let create = "vm create --memory 32 --dirty-rate 1 --disk vol-a:4MiB";
+    let create = "vm create --self-check --memory 32 --dirty-rate 1 --disk vol-a:4MiB";
     let mistyped = format!("{create} a --on n9");
     cluster.refuses(&mistyped, "there is no node n9").await?;
     // The scheduler would put the second VM on the empty node.

@@ -235,7 +235,7 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
         wait_until("the definitions", are_stored).await
     };
     for vm in ["moved", "deleted"] {
-        let create = format!("vm create {vm} --memory 32 --disk vol-a:4MiB");
+        let create = format!("vm create {vm} --self-check --memory 32 --disk vol-a:4MiB");
         cluster.does(&create).await?;
     }
     wait_for_definitions("spec").await?;

@@ -35,7 +35,9 @@ async fn input_is_accepted_or_changes_nothing() -> anyhow::Result<()> {
 
 async fn spellings(cluster: &TestCluster) -> anyhow::Result<()> {
     let options = "--memory 100MB --disk vol-a:1.1M --nic x,00-15-5D-AB-CD-EF --no-start";
-    cluster.does(&format!("vm create a {options}")).await?;
+    cluster
+        .does(&format!("vm create a --self-check {options}"))
+        .await?;
     let spec = cluster.vm("a").await?.spec.context("a spec")?;
     ensure!(spec.memory_mib == 96 && spec.disks[0].size_bytes == 1_153_536);
     ensure!(spec.nics[0].mac == "00:15:5d:ab:cd:ef");
@@ -44,7 +46,7 @@ async fn spellings(cluster: &TestCluster) -> anyhow::Result<()> {
         .does("token create ada --role viewer --ttl 2w")
         .await?;
     cluster
-        .refuses("vm create Web_01", "did you mean web-01?")
+        .refuses("vm create Web_01 --self-check", "did you mean web-01?")
         .await?;
     let nfs = cluster.ip("nfs");
     let url = format!("nfs://{nfs}");
@@ -90,7 +92,7 @@ async fn control_characters(cluster: &TestCluster) -> anyhow::Result<()> {
     let forged = "/k\x1b[31m\u{9b}\x07";
     for line in [
         format!("vm create k --no-start --kernel {forged}"),
-        format!("vm create k --no-start --witness {forged}"),
+        format!("vm create k --self-check --no-start --witness {forged}"),
         format!("vm create k --no-start --disk vol-a:1MiB:{forged}"),
     ] {
         cluster.refuses(&line, "control character").await?;

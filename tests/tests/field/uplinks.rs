@@ -31,7 +31,8 @@ async fn a_vm_leaves_a_failed_uplink() -> anyhow::Result<()> {
         Ok(response.out)
     };
     output("cluster set uplink_wait_s=0").await?;
-    output("vm create web --memory 64 --disk vol-a:16MiB --nic lan --no-start").await?;
+    output("vm create web --self-check --memory 64 --disk vol-a:16MiB --nic lan --no-start")
+        .await?;
     output("vm start web --on n1").await?;
 
     set_ports("down")?;

@@ -31,7 +31,7 @@ async fn notes_change_while_the_vm_runs_and_return_from_a_backup(
     cluster: &TestCluster,
 ) -> anyhow::Result<()> {
     const NOTES: &str = "- Owner: Zoë\n\tsee: clusterctl vm show db\n";
-    let create = "vm create db --memory 64 --disk vol-a:1MiB --notes first";
+    let create = "vm create db --self-check --memory 64 --disk vol-a:1MiB --notes first";
     cluster.does(create).await?;
     let set = async |notes: &str| cluster.ctl(&["vm", "set", "db", "--notes", notes]).await;
     set(NOTES).await?.ended(0)?;
@@ -108,7 +108,8 @@ async fn a_command_for_several_vms_continues_after_a_failure(
     cluster: &TestCluster,
 ) -> anyhow::Result<()> {
     for vm in ["a --tag web --protected", "b --tag web", "c"] {
-        let create = format!("vm create {vm} --memory 64 --disk vol-a:1MiB --no-start");
+        let create =
+            format!("vm create {vm} --self-check --memory 64 --disk vol-a:1MiB --no-start");
         cluster.does(&create).await?;
     }
     let run = async |line: &str| cluster.ctl(&line.split(' ').collect::<Vec<_>>()).await;

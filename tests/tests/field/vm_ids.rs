@@ -20,7 +20,7 @@ async fn forwarded_requests_ignore_a_vm_named_after_the_id() -> anyhow::Result<(
         .does(&format!("volume add own {url} --nodes n2"))
         .await?;
     cluster
-        .does("vm create db --memory 64 --disk own:8MiB")
+        .does("vm create db --self-check --memory 64 --disk own:8MiB")
         .await?;
     cluster.wait_progress("db").await?;
     let db = cluster.vm("db").await?;
@@ -74,7 +74,7 @@ async fn forwarded_requests_ignore_a_vm_named_after_the_id() -> anyhow::Result<(
 async fn alerts_and_history_follow_a_vm_among_decoys() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::nodes(2)).await?;
     cluster
-        .does("vm create old --memory 64 --tag shop --disk vol-a:8MiB")
+        .does("vm create old --self-check --memory 64 --tag shop --disk vol-a:8MiB")
         .await?;
     cluster.add_decoys().await?;
     cluster.wait_progress("old").await?;

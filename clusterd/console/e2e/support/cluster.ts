@@ -91,7 +91,7 @@ export class Cluster {
   /** Creates a small, stopped test guest. */
   async createVm(name: string, ...options: string[]): Promise<void> {
     const small = ["--memory", "32", "--dirty-rate", "1", "--working-set", "1", "--disk", "vol-a:1MiB"];
-    await this.ctl("vm", "create", name, ...small, "--no-start", ...options);
+    await this.ctl("vm", "create", name, "--self-check", ...small, "--no-start", ...options);
   }
 
   async runVm(name: string, node: string, ...options: string[]): Promise<void> {

@@ -166,7 +166,7 @@ impl Bench {
     /// Creates a stopped VM and returns its disk's file.
     fn create(&self, vm: &str, size_bytes: u64) -> anyhow::Result<PathBuf> {
         let line = format!(
-            "vm create {vm} --memory 32MiB --disk {DISKS}:{}MiB --no-start",
+            "vm create {vm} --self-check --memory 32MiB --disk {DISKS}:{}MiB --no-start",
             size_bytes / MIB
         );
         let view = self.cluster.client.run(&line)?;

@@ -36,6 +36,7 @@ pub struct Session {
     pub variables: Variables,
     pub outputs: Vec<Output>,
     programs: Programs,
+    is_this_build: bool,
     /// The JSON that the last command printed.
     last: Value,
     _reservation: TcpListener,
@@ -95,6 +96,7 @@ impl Session {
             cluster,
             outputs: Vec::new(),
             programs,
+            is_this_build: old.is_none(),
             last: Value::Null,
         })
     }
@@ -203,6 +205,9 @@ impl Session {
         let (mut words, distant) = (words.to_vec(), crate::backups::distant_time());
         if let Some(flag) = words.iter().position(|it| *it == "--at") {
             words[flag + 1] = &distant;
+        }
+        if self.is_this_build && implies_test_guest(&words) {
+            words.push("--self-check");
         }
         let response = self.execute("clusterctl", &words).await?;
         ensure!(
@@ -377,4 +382,10 @@ async fn a_changed_disk_is_detected() -> anyhow::Result<()> {
         assert_eq!(result.is_ok(), is_same);
     }
     Ok(())
+}
+
+/// Whether a line relies on the default guest of releases up to 0.3.0. Its upgrade step is to add `--self-check`.
+fn implies_test_guest(words: &[&str]) -> bool {
+    let guests = ["--self-check", "--kernel", "--firmware", "--os", "--image"];
+    matches!(words, ["vm", "create", _, ..]) && !words.iter().any(|word| guests.contains(word))
 }

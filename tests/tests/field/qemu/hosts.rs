@@ -134,7 +134,10 @@ async fn a_node_without_kvm_runs_qemu_guests_and_exports() -> anyhow::Result<()>
     })
     .await?;
     cluster
-        .refuses("vm create test --disk vol-a:16MiB", "no node has /dev/kvm")
+        .refuses(
+            "vm create test --self-check --disk vol-a:16MiB",
+            "no node has /dev/kvm",
+        )
         .await?;
     counter::start(&cluster, VM, "n1").await?;
     wait_counting(&cluster, 2).await?;

@@ -93,7 +93,7 @@ fn standalone_hosts_share_a_volume_with_kerberos() -> anyhow::Result<()> {
                 west.does("remote set east --volume store").await?;
                 east.does("remote set west --volume store").await?;
                 east.does(
-                    "vm create db --memory 32 --working-set 1 --dirty-rate 1 --disk store:4MiB",
+                    "vm create db --self-check --memory 32 --working-set 1 --dirty-rate 1 --disk store:4MiB",
                 )
                 .await?;
                 let before = east.wait_running("db").await?;

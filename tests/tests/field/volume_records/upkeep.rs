@@ -89,7 +89,7 @@ async fn volume_passes_from_one_node_to_another() -> anyhow::Result<()> {
     let add = format!("volume add own dir:{} --nodes n1", folder.path().display());
     cluster.does(&add).await?;
     cluster
-        .does("vm create db --memory 32 --disk own:4MiB")
+        .does("vm create db --self-check --memory 32 --disk own:4MiB")
         .await?;
     let only_n2 = "-y volume set own --nodes n2";
     cluster.refuses(only_n2, "n1 may be using own").await?;

@@ -36,7 +36,7 @@ async fn populated() -> anyhow::Result<TestCluster> {
     for number in 0..VMS {
         cluster
             .does(&format!(
-                "vm create vm-{number} --memory 64 --working-set 16 --dirty-rate 1 --no-start"
+                "vm create vm-{number} --self-check --memory 64 --working-set 16 --dirty-rate 1 --no-start"
             ))
             .await?;
         cluster
