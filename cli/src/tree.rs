@@ -1,7 +1,6 @@
 //! The command tree: one table that gives each command its path, handler and description.
 //!
-//! The enums of subcommands, such as [`vm::Command`], are released API and cannot grow. A new subcommand or option is
-//! therefore a row here, which takes precedence over the row of its parent.
+//! A row for a subcommand or an option takes precedence over the row of its parent.
 
 mod grammar;
 pub(crate) mod help;
