@@ -19,7 +19,7 @@ pub(crate) enum ValueError {
     #[error("the {0} must be {1}")]
     Property(&'static str, &'static str),
     #[error(
-        "unknown option `{0}`; expected mac, vlan, mtu, link, model, trunks, rate, guards, addresses, rules or network"
+        "unknown option `{0}`; expected mac, vlan, mtu, link, model, trunks, rate, trusted, guards, addresses, rules or network"
     )]
     UnknownNicOption(String),
     #[error("`{0}` is too large")]

@@ -108,6 +108,7 @@ const OMITTED_IF_UNSET: &[&str] = &[
     "DiskLimits.write_bytes_s",
     "NicSpec.trunks",
     "NicSpec.security",
+    "NicSpec.trusted",
     "Network.security",
     "NicSpec.rate_bytes_s",
     "DiskBoot.network_boot",

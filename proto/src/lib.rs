@@ -55,7 +55,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The metadata key of a reply whose change succeeded, but deserves a warning. Its value is ASCII text.
 pub const WARNING_KEY: &str = "baton-warning";
 
-/// Replaces a value that the setting `hide_user_data` hides from the caller. No specification may contain it.
+/// Replaces a value that is hidden from viewers. No specification may contain it.
 pub const HIDDEN_TEXT: &str = "(hidden from viewers)";
 
 pub mod address;

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 /// The bridge name of that network. Each node maps it to the socket of `vmm --serve-nat`.
-pub const BRIDGE: &str = "baton-nat";
+pub const BRIDGE: &str = cluster_model::replicated::state::NAT_BRIDGE;
 
 /// Marks a node's name for a bridge as the path of such a socket.
 pub const SOCKET_PREFIX: &str = "unix:";

@@ -201,6 +201,17 @@ impl TestCluster {
             .map(|node| node.address)
     }
 
+    /// Puts the cluster into the state of an upgraded one that has no storage leases yet. Returns when `node` knows it.
+    pub async fn turn_off_storage_leases(&self, node: &str) -> anyhow::Result<()> {
+        self.arm(node, "settings.storage_leases=error")?;
+        let request = proto::admin::SettingsSetRequest {
+            change: Some(clusterctl::client::change(None, "test")),
+            settings: Some(Settings::default()),
+        };
+        self.api_of(node).await?.api.settings_set(request).await?;
+        self.arm(node, "")
+    }
+
     /// Arms the failpoints `name=action,…` in every process of a node. An empty string disarms them.
     pub fn arm(&self, node: &str, failpoints: &str) -> anyhow::Result<()> {
         let at = self.local.index_of(node)?;

@@ -146,7 +146,7 @@ pub struct Row {
     pub cell: Option<(Step, Fault)>,
     /// Whether pre-merge CI runs the row. The long tier runs all rows.
     pub pre_merge: bool,
-    /// The cluster's setting `storage_leases`.
+    /// Whether the cluster has storage leases.
     storage_leases: bool,
 }
 

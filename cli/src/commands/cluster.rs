@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use cluster_model::replicated::settings::{RETIRED_SETTINGS, Setting};
 use proto::admin::{
     ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
     SettingsSetRequest, TrashListRequest,
@@ -122,16 +123,13 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 /// Refuses settings that an older node would silently ignore.
 async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
-    const RECENT: [&str; 10] = [
+    const RECENT: [&str; 7] = [
         "memory_overcommit_percent",
-        "storage_leases",
         "isolation_response",
         "isolation_delay_s",
         "cluster_networks",
         "cluster_fallbacks",
         "uplink_wait_s",
-        "hide_user_data",
-        "restrict_teams",
         "trusted_proxies",
     ];
     let recent = || names.iter().filter(|name| RECENT.contains(&name.as_str()));
@@ -153,6 +151,8 @@ enum AssignmentError {
     Syntax(String),
     #[error("there is no setting `{name}`; the settings are: {}", known.join(", "))]
     UnknownSetting { name: String, known: Vec<String> },
+    #[error("the setting `{}` was removed: {}", .0.name, .0.meaning)]
+    RetiredSetting(&'static Setting),
     #[error("there is no setting `{name}`; did you mean {similar}?")]
     MistypedSetting { name: String, similar: &'static str },
     #[error(
@@ -177,6 +177,9 @@ fn parse_settings(words: &[String]) -> Result<(Settings, Vec<String>), Assignmen
         let Some((name, value)) = word.split_once('=') else {
             return Err(AssignmentError::Syntax(word.clone()));
         };
+        if let Some(retired) = RETIRED_SETTINGS.iter().find(|it| it.name == name) {
+            return Err(AssignmentError::RetiredSetting(retired));
+        }
         if !known.contains_key(name) {
             let mut similar = super::explain::suggestions(name).into_iter();
             let name = name.into();

@@ -194,7 +194,7 @@ pub(super) fn status_text(status: &HaStatusReply) -> String {
         "No quorum",
         match (status.storage_leases, status.pausing.len()) {
             (false, _) => {
-                "all VMs pause; to keep them running: clusterctl cluster set storage_leases=true"
+                "all VMs pause; to keep them running: clusterctl cluster upgrade finalize"
                     .to_owned()
             }
             (true, 0) => "✔ all VMs keep running".to_owned(),

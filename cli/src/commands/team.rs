@@ -25,7 +25,7 @@ Examples:
     },
     /// List teams and what they may use.
     List,
-    /// Remove a team's lists, so that the setting `restrict_teams` applies.
+    /// Remove a team's lists, so that it can use no further network or volume.
     Remove {
         /// The team's tag.
         tag: String,

@@ -36,7 +36,7 @@ Examples:
     },
     /// List access tokens, without their secrets. JSON output includes the sessions.
     List,
-    /// Revoke an access token immediately.
+    /// Revoke an access token immediately, and the tokens that were created with it.
     Revoke {
         /// The access token, or its ID.
         id: String,
@@ -106,7 +106,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Revoke { id } => {
             // A whole token is neither printed nor sent, because an older node would log it.
             let id = proto::token::id_of(&id).unwrap_or(id);
-            let question = format!("Revoke token {id}? Its users lose access immediately.");
+            let question = format!(
+                "Revoke token {id}? Its users lose access immediately, and the tokens that were created with it end too."
+            );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);
             }

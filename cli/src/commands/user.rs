@@ -133,7 +133,7 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         Command::Set(args) => set(c, args).await,
         Command::Remove { name } => {
             let question = format!(
-                "Remove user {name}? The user's sessions end immediately, but access tokens that the user created stay valid."
+                "Remove user {name}? The user's sessions, and the tokens that the user created, end immediately."
             );
             if !output::confirm(c.yes, &question)? {
                 return Ok(ExitCode::FAILURE);

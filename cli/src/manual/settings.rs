@@ -58,6 +58,9 @@ fn console_catalog_is_current() {
 
 /// Puts the setting's description above a line such as `optional uint32 lost_ms = 3;`.
 fn commented_field(field: &str) -> String {
+    if field.trim_start().starts_with("reserved ") {
+        return format!("{field}\n");
+    }
     let name = field.split_whitespace().nth(2);
     let setting = SETTINGS.iter().find(|it| Some(it.name) == name);
     let setting = setting.unwrap_or_else(|| panic!("{TABLE} has no row for: {field}"));

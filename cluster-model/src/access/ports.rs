@@ -3,7 +3,7 @@
 use crate::access::CallerIdentity;
 use crate::ids::Name;
 use crate::replicated::state::{
-    ClusterState, Key, NicSpec, PortGuard, PortSecurity, Vm, VmSpec, parse_mac,
+    ClusterState, DefaultGuards, Key, NicSpec, PortGuard, PortSecurity, Vm, VmSpec, parse_mac,
 };
 
 /// The start of generated MAC addresses. No physical router or server has such an address.
@@ -27,6 +27,8 @@ pub enum PortRefusal {
         "it may list only single addresses within those of the network, not {address}; give the NIC one from `clusterctl network list`, or ask an admin"
     )]
     AddressNotOffered { address: String },
+    #[error("it cannot make the NIC {mac} trusted; ask an admin")]
+    Trust { mac: String },
 }
 
 impl VmSpec {
@@ -42,6 +44,45 @@ impl VmSpec {
 }
 
 impl ClusterState {
+    /// Gives each new NIC its default guards. One that the VM had `before` keeps its own, unless the request chooses.
+    pub fn choose_default_guards(
+        &self,
+        who: &CallerIdentity,
+        before: Option<&VmSpec>,
+        spec: &mut VmSpec,
+    ) -> Result<(), PortRefusal> {
+        let is_team = who.narrowed_to().is_some();
+        let usual = if is_team || self.team_tags().iter().any(|it| spec.tags.contains(*it)) {
+            DefaultGuards::Team
+        } else {
+            DefaultGuards::Mac
+        };
+        for nic in &mut spec.nics {
+            // A team cannot carry an exemption to another network.
+            let is_known = |it: &&NicSpec| {
+                it.mac.eq_ignore_ascii_case(&nic.mac) && (!is_team || it.bridge == nic.bridge)
+            };
+            let known = before.into_iter().flat_map(|it| &it.nics).find(is_known);
+            nic.guards = match (nic.guards, known.map(|it| it.guards)) {
+                (DefaultGuards::Unset, Some(kept)) => kept,
+                // An explicit choice is refused by its level.
+                (DefaultGuards::Unset, None)
+                    if self.level < crate::feature_levels::SAFE_DEFAULTS =>
+                {
+                    DefaultGuards::Unset
+                }
+                (DefaultGuards::Trusted, had) if is_team && had != Some(DefaultGuards::Trusted) => {
+                    let mac = nic.mac.clone();
+                    return Err(PortRefusal::Trust { mac });
+                }
+                (DefaultGuards::Trusted, _) => DefaultGuards::Trusted,
+                (_, Some(kept @ (DefaultGuards::Mac | DefaultGuards::Team))) => kept,
+                _ => usual,
+            };
+        }
+        Ok(())
+    }
+
     /// Checks the NICs with which the caller creates a VM, or changes one from `before`. What a NIC already has may stay.
     pub fn check_team_ports(
         &self,
@@ -194,6 +235,35 @@ mod tests {
             let result = format!("{:?}", check(&["shop"]));
             assert!(result.contains(expected), "{:?}: {result}", asked.nics);
             assert_eq!(check(&[]), Ok(()));
+        }
+    }
+
+    #[test]
+    fn every_new_nic_is_guarded_unless_an_admin_trusts_it() {
+        use DefaultGuards::{Mac, Team, Trusted, Unset};
+        let world = World::new(1, 1_024);
+        let with = |guards| {
+            let mut spec = spec("br0", OWN, "10.0.0.8");
+            spec.nics[0].guards = guards;
+            spec
+        };
+        for (had, asked, by_admin, by_team) in [
+            (None, Unset, Mac, Some(Team)),
+            (None, Trusted, Trusted, None),
+            (Some(Unset), Unset, Unset, Some(Unset)),
+            (Some(Unset), Mac, Mac, Some(Team)),
+            (Some(Team), Mac, Team, Some(Team)),
+            (Some(Team), Trusted, Trusted, None),
+            (Some(Trusted), Unset, Trusted, Some(Trusted)),
+            (Some(Trusted), Trusted, Trusted, Some(Trusted)),
+        ] {
+            let chosen = [&[][..], &["shop"]].map(|tags| {
+                let (before, mut spec) = (had.map(with), with(asked));
+                let result =
+                    (world.state).choose_default_guards(&caller(tags), before.as_ref(), &mut spec);
+                result.ok().map(|()| spec.nics[0].guards)
+            });
+            assert_eq!(chosen, [Some(by_admin), by_team], "{had:?} {asked:?}");
         }
     }
 

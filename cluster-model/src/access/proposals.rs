@@ -633,7 +633,9 @@ fn call_of(command: &Command) -> Option<Call> {
             SignInCommand::PutUser { .. } => Some(Call::UserSet),
             SignInCommand::RemoveUser { .. } => Some(Call::UserRemove),
             SignInCommand::CloseSessions { .. } => Some(Call::TokenRevoke),
-            SignInCommand::SetDirectory(_) => Some(Call::DirectorySet),
+            SignInCommand::SetDirectory(_) | SignInCommand::IdentifyGroups { .. } => {
+                Some(Call::DirectorySet)
+            }
             SignInCommand::SetOidc(_) => Some(Call::OidcSet),
             // A learner passes sign-ins on to the leader.
             SignInCommand::OpenSession(_) => None,

@@ -55,6 +55,8 @@ pub enum TeamRefusal {
         "it cannot cancel or limit a migration that the cluster has planned; wait for it, or ask an admin"
     )]
     PlannedMigration,
+    #[error("it cannot confirm that a lost host no longer writes to the disks; ask an admin")]
+    LostHost,
 }
 
 impl ClusterState {
@@ -83,8 +85,8 @@ impl ClusterState {
         fields::check(before, spec, self.restricts(who))
     }
 
-    /// Whether the caller is bound by lists, and denied the options that affect other teams. After an upgrade, a team's
-    /// requests keep working until an administrator restricts it.
+    /// Whether the caller is bound by lists, and denied the options that affect other teams. Only an upgraded
+    /// cluster below level 6 has teams that are not.
     pub fn restricts(&self, who: &CallerIdentity) -> bool {
         // Choosing a tag without lists must not avoid the lists of another.
         who.narrowed_to().is_some_and(|scope| {
@@ -121,7 +123,6 @@ impl ClusterState {
 
     /// Whether replies to the caller omit the parts of a VM that can hold secrets. Nodes have the whole state anyway.
     pub fn hides_user_data_from(&self, who: &CallerIdentity) -> bool {
-        self.settings.hide_user_data
-            && matches!(who, CallerIdentity::Bearer(bearer) if bearer.role == Role::Viewer)
+        matches!(who, CallerIdentity::Bearer(bearer) if bearer.role == Role::Viewer)
     }
 }

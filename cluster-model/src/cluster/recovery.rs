@@ -30,6 +30,21 @@ pub fn leases_end_ms(state: &ClusterState) -> u64 {
     (u64::from(lost_ms) + u64::from(absent_ms)) * SLOW_PERCENT / 100
 }
 
+/// Suspends all access in a state that is restored from a backup, because any of it may have been revoked since. Users
+/// are disabled, and tokens stay listed as expired, so that an administrator sees what to enable or create again.
+pub fn suspend_access(state: &mut ClusterState) {
+    for id in std::mem::take(&mut state.sign_in.sessions).keys() {
+        state.trust.access_tokens.remove(id);
+    }
+    for token in state.trust.access_tokens.values_mut() {
+        token.expires_at_ms = token.made_at_ms;
+    }
+    state.trust.join_tokens.clear();
+    for record in state.sign_in.users.values_mut() {
+        std::sync::Arc::make_mut(record).user.disabled = true;
+    }
+}
+
 /// The end of a node's Raft log. A greater value is more recent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {

@@ -47,6 +47,7 @@ mod recover;
 pub(crate) mod remotes;
 mod replacement;
 mod replicas;
+mod safe_defaults;
 mod scheduling;
 mod settings;
 mod sign_in;
@@ -58,6 +59,7 @@ mod team_shares;
 mod teams;
 #[cfg(test)]
 mod tests;
+mod token_creators;
 mod trash;
 mod trust;
 mod vms;

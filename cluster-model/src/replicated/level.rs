@@ -91,6 +91,7 @@ impl ClusterState {
     pub fn may_write(&self, command: &Command) -> Result<(), Rejection> {
         self.check_sizes_for(command)?;
         self.check_uncreated_disks(command)?;
+        self.check_fence_holds(command)?;
         let mut needs = command.level();
         // Older entries must replay unchanged, so the collision is refused here instead of in `apply`.
         if self.level < UNIQUE_FILE_NAMES && self.would_share_a_file(command) {

@@ -9,6 +9,7 @@ pub(crate) mod affinity;
 pub(crate) mod cpu_features;
 mod disk_doubts;
 pub(crate) mod failback;
+mod fence_holds;
 pub mod file_names;
 pub(crate) mod guest_cpu;
 pub mod hotplug;

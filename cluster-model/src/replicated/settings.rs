@@ -8,7 +8,7 @@ mod validation;
 use serde::{Deserialize, Serialize};
 
 pub use self::description::{Allowed, Group, Setting};
-pub use self::table::SETTINGS;
+pub use self::table::{RETIRED_SETTINGS, SETTINGS};
 use crate::replicated::cpu_options::CpuBaseline;
 use crate::text::text;
 
@@ -140,7 +140,8 @@ impl Transport {
     }
 }
 
-/// The cluster's settings. [`SETTINGS`] gives the meaning, unit and range of each field.
+/// The cluster's settings. [`SETTINGS`] gives the meaning, unit and range of each field that is not in
+/// [`RETIRED_SETTINGS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {

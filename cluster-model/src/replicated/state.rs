@@ -87,7 +87,8 @@ pub use self::networks::{Network, parse_mac};
 pub use self::nodes::{Absence, Liveness, MaintenanceState, MigrationSupport, Node, NodeFacts};
 pub use self::operations::Operations;
 pub use self::port_security::{
-    AddressRange, InvalidPortSecurity, PortDirection, PortGuard, PortRule, PortSecurity, Written,
+    AddressRange, DefaultGuards, InvalidPortSecurity, NAT_BRIDGE, PortDirection, PortGuard,
+    PortRule, PortSecurity, Written,
 };
 pub use self::power_actions::{OneShotPowerAction, PowerAction, PowerRequests};
 pub use self::preparation::Preparation;

@@ -3,7 +3,7 @@
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 
-import { button, expect, field, fill, openDialog, rowOf, signInWithToken, submit, test } from "./support/test.ts";
+import { button, expect, fill, openDialog, rowOf, signInWithToken, submit, test } from "./support/test.ts";
 
 test("a viewer sees a quota's usage, but no hidden user data", async ({ admin: page, cluster }) => {
   const userData = join(cluster.directory, "user-data");
@@ -12,9 +12,6 @@ test("a viewer sees a quota's usage, but no hidden user data", async ({ admin: p
   await cluster.ctl("vm", "create", "till", ...vm, "--tag", "shop", "--user-data", userData);
   await page.goto("/#/quotas");
   await fill(await openDialog(page, "Add quota"), { Tag: "shop", vCPUs: "4", Memory: "1G" });
-  await submit(page, "Save");
-  await page.goto("/#/settings");
-  await field(await openDialog(page, "Edit Access"), "Hide user data").selectOption("On");
   await submit(page, "Save");
   await page.goto("/#/vms/till/hardware");
   const cloudInit = page.getByRole("region", { name: "Cloud-init" });
@@ -29,14 +26,12 @@ test("a viewer sees a quota's usage, but no hidden user data", async ({ admin: p
   await expect(button(page, "Add quota")).toBeDisabled();
 
   await cluster.ctl("quota", "remove", "shop", "--yes");
-  await cluster.ctl("cluster", "set", "hide_user_data=false");
 });
 
-test("an admin is warned of an unrestricted team, and gives it lists", async ({ admin: page, cluster }) => {
+test("an admin gives a team its lists", async ({ admin: page, cluster }) => {
   await cluster.ctl("token", "create", "lab-ci", "--role", "operator", "--tag", "lab");
-  await cluster.ctl("cluster", "set", "restrict_teams=false");
   await page.goto("/#/teams");
-  await expect(page.getByText("Teams without lists can use any")).toBeVisible();
+  await expect(rowOf(page, "Teams", "lab")).toContainText(/None\s*None\s*None/);
   const dialog = await openDialog(page, "Add team");
   await fill(dialog, { Tag: "lab", VLANs: "30-39" });
   await dialog.getByRole("checkbox", { name: "vol-a", exact: true }).check();
@@ -44,5 +39,4 @@ test("an admin is warned of an unrestricted team, and gives it lists", async ({ 
   await expect(rowOf(page, "Teams", "lab")).toContainText(/None\s*30-39\s*vol-a/);
 
   await cluster.ctl("team", "remove", "lab");
-  await cluster.ctl("cluster", "set", "restrict_teams=true");
 });

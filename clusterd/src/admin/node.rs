@@ -110,7 +110,7 @@ impl AdminService {
                 return unknown;
             }
             let message = format!(
-                "there is no node {}; if it was removed, make sure that its host is powered off, then start each of its held VMs: clusterctl vm start VM",
+                "there is no node {}; if it was removed, make sure that its host is powered off, then release each of its held VMs: clusterctl vm set VM --accept-disks && clusterctl vm start VM",
                 request.node
             );
             status(Code::NotFound, "E-NOTFOUND", message)

@@ -256,7 +256,7 @@ impl Known {
         let secured = self
             .ports
             .iter()
-            .filter(|(_, it)| it.nics.iter().any(|nic| state.has_port_security(nic)));
+            .filter(|(_, it)| it.nics.iter().any(|nic| state.is_filtered(nic)));
         let bridges = secured.filter_map(|(tap, _)| match new.iter().find(|nic| nic.tap == *tap) {
             Some(nic) => links.get(&nic.bridge).map(|it| it.index),
             None => links.get(tap)?.master,
@@ -278,16 +278,16 @@ fn processes(monitors: &Monitors) -> Vec<(VmId, u32)> {
     table.values().map(|it| (it.vm(), it.pid)).collect()
 }
 
-/// Whether any network or VM of the cluster has port security.
+/// Whether any network or VM of the cluster has port security or default guards.
 pub(crate) fn is_used(state: &ClusterState) -> bool {
     let mut nics = state.vms.records().flat_map(|vm| &vm.spec.nics);
     state.networks.values().any(|it| !it.security.is_empty())
-        || nics.any(|it| !it.security.is_empty())
+        || nics.any(|it| state.is_filtered(it))
 }
 
 fn is_secured(state: &ClusterState, vm: VmId) -> bool {
     let vm = state.vms.get(&vm);
-    vm.is_some_and(|vm| vm.spec.nics.iter().any(|nic| state.has_port_security(nic)))
+    vm.is_some_and(|vm| vm.spec.nics.iter().any(|nic| state.is_filtered(nic)))
 }
 
 fn nics_with(vm: &Vm, mac: Option<[u8; 6]>) -> Vec<NicSpec> {

@@ -1,11 +1,11 @@
 //! Finds the configured groups, and those of them that a person belongs to.
 //!
 //! Each configured name is first resolved to one object, and memberships are compared with that object's identifier. A
-//! second group of the same name therefore gives nobody access.
+//! second group of the same name therefore gives nobody access, and neither does a later one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::replicated::state::sign_in::{Grant, GroupGrant};
+use cluster_model::replicated::state::sign_in::{Directory, Grant, GroupGrant};
 use futures::future::try_join_all;
 use ldap3::Scope;
 
@@ -42,25 +42,41 @@ enum Unusable {
     Distribution,
     #[error("is outside base_dn")]
     OutsideBase,
+    #[error(
+        "was replaced by another of that name; to trust that one, remove the group from the settings and add it again"
+    )]
+    Replaced,
 }
 
 impl Groups {
     pub(crate) async fn resolve(
         tree: &Tree,
-        configured: &[GroupGrant],
+        settings: &Directory,
     ) -> Result<Groups, DirectoryError> {
         let (mut usable, mut problems) = (Vec::new(), Vec::new());
-        for batch in configured.chunks(PARALLEL_SEARCHES_MAX) {
+        for batch in settings.groups.chunks(PARALLEL_SEARCHES_MAX) {
             let searches: Vec<_> = batch.iter().map(|it| find(tree, &it.group)).collect();
             let results = try_join_all(searches).await?;
             for (group, found) in batch.iter().zip(results) {
+                let known = settings.group_ids.get(&group.group);
                 match key(&tree.layout, found) {
+                    Ok(key) if known.is_some_and(|it| *it != hex::encode(&key)) => {
+                        problems.push(format!("group `{}` {}", group.group, Unusable::Replaced));
+                    }
                     Ok(key) => usable.push((key, group.clone())),
                     Err(why) => problems.push(format!("group `{}` {why}", group.group)),
                 }
             }
         }
         Ok(Groups { usable, problems })
+    }
+
+    /// Returns the identifiers that the settings do not record yet, by group.
+    pub(crate) fn ids_missing_from(&self, settings: &Directory) -> BTreeMap<String, String> {
+        let usable = self.usable.iter();
+        let new = usable.filter(|(_, it)| !settings.group_ids.contains_key(&it.group));
+        new.map(|(key, it)| (it.group.clone(), hex::encode(key)))
+            .collect()
     }
 
     /// Returns the groups that a person belongs to, directly or through other groups.

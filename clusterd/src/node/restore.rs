@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_model::cluster::recovery::RecoveryNode;
+use cluster_model::cluster::recovery::{RecoveryNode, suspend_access};
 use cluster_model::{ClusterState, Command, NodeId, NodeRole};
 
 use super::identity::{StoredIdentity, put_log_aside};
@@ -49,7 +49,8 @@ impl NodeHandle {
         let (config, cert_store) = (self.shared.config.clone(), &self.shared.cert_store);
         let path = file.to_owned();
         let read = host_util::spawn_blocking(move || backup::read(&path));
-        let state = read.await.map_err(ended)??;
+        let mut state = read.await.map_err(ended)??;
+        suspend_access(&mut state);
         let others = state.nodes.values().map(|node| node.address.clone());
         let others = others.filter(|address| *address != config.advertise);
         let answering = net::listening(config.source_address(), others).await;

@@ -34,7 +34,7 @@ class Cluster:
         self.run("cluster init kvm")
         leases = f"heartbeat_ms=2000 freeze_ms={FREEZE_S}000 lost_ms={LOST_S}000"
         # The step `freeze` tests the pause of a guest that has no storage lease, on a node with one cluster network.
-        self.run("cluster set storage_leases=false cluster_fallbacks=false")
+        self.run("cluster set cluster_fallbacks=false")
         self.run(f"cluster set {leases} downtime_max_ms=2000 balance_auto=false")
         token = self.host.run(f"{_CLUSTERCTL} node add n2 2>&1 | grep -o '<<<.*'")
         self.host.run(f"ip netns exec n2 {HOST_SCRIPT} daemon n2 join {token}")

@@ -51,7 +51,8 @@ boot() {
 }
 
 daemon() {
-  clusterd --name "$1" --data-dir "/run/site/data/$1" --listen "10.0.0.1${1#n}:7440" --memory-mib 1024 --cpus 4 "${@:2}"
+  # The step `freeze` needs a cluster without storage leases.
+  BATON_FAILPOINTS=settings.storage_leases=error clusterd --name "$1" --data-dir "/run/site/data/$1" --listen "10.0.0.1${1#n}:7440" --memory-mib 1024 --cpus 4 "${@:2}"
 }
 
 # The links go down first, so that no peer sees a connection close.

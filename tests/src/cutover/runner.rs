@@ -131,12 +131,14 @@ impl Runner {
             settings: Some(Settings {
                 losses_max: Some(200),
                 crashes_max: Some(200),
-                storage_leases: Some(profile.storage_leases),
                 migration_transport: transport.map(Into::into),
                 ..Settings::default()
             }),
         };
         cluster.api().await?.api.settings_set(request).await?;
+        if !profile.storage_leases {
+            cluster.turn_off_storage_leases("n1").await?;
+        }
         match guest {
             Guest::SelfChecking => drop(cluster.create(&TestVm::small(VM)).await?),
             Guest::Counting => {

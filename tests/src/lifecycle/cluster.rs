@@ -267,6 +267,13 @@ impl Cluster {
             .note(format!("clusterctl {}", restore.join(" ")));
         let args = [&["-s", &socket][..], &restore].concat();
         self.client.spawn_args(&args)?.finish()?;
+        let create = format!("-s {socket} token create admin --role admin");
+        let created = self.client.run(&create)?;
+        for (variable, value) in &mut self.client.variables {
+            if *variable == "CLUSTERCTL_TOKEN" {
+                *value = text(&created, "token").into();
+            }
+        }
         self.client.eventually(|| self.client.query("status"))?;
         for node in 1..self.local.nodes.len() {
             self.join(node)?;

@@ -66,7 +66,7 @@ async fn total_partition_pauses_without_restart() -> anyhow::Result<()> {
         ..Setup::new(3, Leases::Short)
     })
     .await?;
-    cluster.does("cluster set storage_leases=false").await?;
+    cluster.turn_off_storage_leases("n1").await?;
     let mut before = Vec::new();
     for (name, node) in [("vm-a", "n1"), ("vm-b", "n2")] {
         cluster.create_on(&TestVm::small(name), Some(node)).await?;

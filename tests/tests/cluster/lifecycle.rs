@@ -232,9 +232,8 @@ async fn short_isolation_only_pauses_the_vm() -> anyhow::Result<()> {
         ..Setup::new(3, Leases::Short)
     })
     .await?;
-    cluster
-        .does("cluster set lost_ms=600000 storage_leases=false")
-        .await?;
+    cluster.does("cluster set lost_ms=600000").await?;
+    cluster.turn_off_storage_leases("n1").await?;
     let vm = cluster.create(&TestVm::small("vm-a")).await?;
     cluster.isolate(&vm.node, false);
     cluster.wait_frozen("vm-a", &vm.node).await?;

@@ -41,6 +41,8 @@ fn people_sign_in_with_domain_accounts() -> anyhow::Result<()> {
             groups_give_roles_and_tags(&site).await?;
             wrong_proofs_are_refused(&site).await?;
             changed_accounts_lose_their_sessions(&site).await?;
+            a_former_admin_loses_the_tokens_they_created(&site).await?;
+            a_later_group_of_the_same_name_gives_no_access(&site).await?;
             the_service_account_is_never_tried(&site).await?;
             administrators_see_why_a_password_fails(&site).await?;
             a_wrong_service_password_is_tried_once(&site).await?;
@@ -154,6 +156,46 @@ async fn changed_accounts_lose_their_sessions(site: &Site) -> anyhow::Result<()>
     }
     ensure!(site.is_valid(&ann).await?);
     Ok(())
+}
+
+async fn a_former_admin_loses_the_tokens_they_created(site: &Site) -> anyhow::Result<()> {
+    site.directory.tool(&["user", "create", "fay", PASSWORD]);
+    (site.directory).tool(&["group", "addmembers", "Baton Admins", "fay"]);
+    let create = async |user: &str| {
+        let session = site.sign_in(user, PASSWORD).await?.token;
+        let line = format!("--token {session} token create robot --role admin");
+        anyhow::Ok(site.cluster.does(&line).await?.trim().to_owned())
+    };
+    let (of_ann, of_fay) = (create("ann").await?, create("fay").await?);
+    (site.directory).tool(&["group", "removemembers", "Baton Admins", "fay"]);
+    // A change of the settings starts a recheck at once.
+    let mut settings = site.settings();
+    settings.groups.reverse();
+    site.set(settings, None, false).await?;
+    let has_ended = async || Ok((!site.is_valid(&of_fay).await?).then_some(()));
+    wait_until("the token's end", has_ended).await?;
+    ensure!(site.is_valid(&of_ann).await?);
+    Ok(())
+}
+
+async fn a_later_group_of_the_same_name_gives_no_access(site: &Site) -> anyhow::Result<()> {
+    let with_night = || {
+        let mut settings = site.settings();
+        settings.groups.push(group("Night", "admin", &[]));
+        settings
+    };
+    site.directory.tool(&["group", "add", "Night"]);
+    site.set(with_night(), None, false).await?;
+    site.directory.tool(&["group", "delete", "Night"]);
+    site.directory.tool(&["group", "add", "Night"]);
+    (site.directory).tool(&["group", "addmembers", "Night", "carl"]);
+    site.refuses("carl", PASSWORD, "E-SIGNIN").await?;
+    let refusal = site.set(with_night(), None, false).await.err();
+    ensure!(refusal.is_some_and(|it| it.message().contains("was replaced")));
+    site.set(site.settings(), None, false).await?;
+    site.set(with_night(), None, false).await?;
+    site.sign_in("carl", PASSWORD).await?;
+    Ok(site.set(site.settings(), None, false).await?)
 }
 
 async fn the_service_account_is_never_tried(site: &Site) -> anyhow::Result<()> {

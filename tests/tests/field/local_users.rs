@@ -274,3 +274,49 @@ async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()>
     home.ctl("-C admin logout").await?.ended(0)?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_end_with_the_access_of_their_creator() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(1)).await?;
+    let (address, root) = (address(&cluster, "n1")?, cluster.local.token()?.ca_sha256);
+    let create = async |with: &str| -> anyhow::Result<String> {
+        let line = format!("--token {with} token create robot --role admin");
+        Ok(cluster.does(&line).await?.trim().to_owned())
+    };
+    let status = |token: &str| format!("--token {token} status");
+    for (name, end) in [
+        ("ann", "-y user remove ann"),
+        ("bob", "user set bob --role operator"),
+        ("eve", "user set eve --enabled=false"),
+    ] {
+        let home = Workstation::new()?;
+        let add = format!("user add {name} --role admin --password-file ~/plain");
+        cluster.does(&home.expand(&add)).await?;
+        let login = format!("login {address} -u {name} --password-file ~/plain --ca-sha256 {root}");
+        home.ctl(&login).await?.ended(0)?;
+        let own = home.ctl("token create own --role admin --ttl 365d").await?;
+        let own = own.ended(0)?.out.trim().to_owned();
+        let second = create(&own).await?;
+        home.ctl(&format!("node add host-{name}")).await?.ended(0)?;
+        home.ctl("logout").await?.ended(0)?;
+        cluster.does(&status(&second)).await?;
+        cluster.does(end).await?;
+        for token in [own, second] {
+            cluster.refuses(&status(&token), "E-TOKEN").await?;
+        }
+        ensure!(
+            !cluster
+                .does("node join-tokens list")
+                .await?
+                .contains("host-")
+        );
+    }
+
+    // A token takes those that were created with it along, except the one that replaces it.
+    let old = create(&cluster.local.token()?.line()).await?;
+    let (new, other) = (create(&old).await?, create(&old).await?);
+    let revoke = format!("-y --token {new} token revoke {old}");
+    cluster.does(&revoke).await?;
+    cluster.does(&status(&new)).await?;
+    cluster.refuses(&status(&other), "E-TOKEN").await
+}

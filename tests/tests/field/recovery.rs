@@ -1,5 +1,6 @@
 //! Disaster recovery: quorum loss, restores from backups, and outdated data directories.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -136,7 +137,12 @@ pub(super) async fn restore(
     let restore = ["-y", "cluster", "backup", "restore", backup];
     let with = ["--hosts-are-off", "--recovery-key-file", &key_file];
     let restore = [&restore[..], &with].concat();
-    cluster.ctl_at("n1", &restore).await?.ended(0)
+    let restored = cluster.ctl_at("n1", &restore).await?.ended(0)?;
+    cluster.refuses("status", "expired").await?;
+    let create = ["token", "create", "admin", "--role", "admin"];
+    let token = cluster.ctl_at("n1", &create).await?.ended(0)?.out;
+    cluster.local.access_token = Some(proto::token::Secret::from_text(token.trim()));
+    Ok(restored)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -166,8 +172,12 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
     restore(&mut cluster, &backup).await?;
     cluster.ctl(&["vm", "show", "early"]).await?.ended(0)?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
-    // The session and the password are in the backup.
-    ann.ctl("vm list").await?.ended(0)?;
+    // The user may have been removed since the backup, which also has her password.
+    ensure!(std::fs::metadata(&backup)?.permissions().mode() & 0o777 == 0o600);
+    for line in ["vm list", "login --password-file ~/plain"] {
+        ensure!(ann.ctl(line).await?.code != 0, "{line}");
+    }
+    cluster.does("user set ann --enabled").await?;
     ann.ctl("login --password-file ~/plain").await?.ended(0)?;
     // New nodes can join the restored cluster.
     let status = status(&cluster).await?;

@@ -238,7 +238,7 @@ async fn disarmed_cluster_does_not_fail_over() -> anyhow::Result<()> {
         ..Setup::new(3, Leases::Short)
     })
     .await?;
-    cluster.does("cluster set storage_leases=false").await?;
+    cluster.turn_off_storage_leases("n1").await?;
     run_vm(&cluster, "a", "n3", "--memory 64").await?;
     cluster.does("ha disarm --for 10m").await?;
     cluster.isolate("n3", false);

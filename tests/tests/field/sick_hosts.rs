@@ -364,7 +364,6 @@ fn guest_resumes_after_a_long_stall_without_a_quorum() -> anyhow::Result<()> {
             let samba = Samba::start();
             let mut cluster = TestCluster::start(Setup::new(3, Leases::Standard)).await?;
             let account = password_options(&cluster.local.plan.folder, Samba::PASSWORD)?;
-            cluster.does("cluster set storage_leases=true").await?;
             cluster
                 .does(&format!("volume add store {} {account}", samba.url()))
                 .await?;

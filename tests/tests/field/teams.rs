@@ -71,7 +71,8 @@ async fn a_team_stays_within_its_tag_and_quota() -> anyhow::Result<()> {
     cluster
         .does("vm create db --memory 64 --no-start --kernel /boot/guest --cmdline key=hunter2")
         .await?;
-    cluster.does("cluster set hide_user_data=true").await?;
+    let shown_to_all = "cluster set hide_user_data=false";
+    cluster.refuses(shown_to_all, "was removed").await?;
     let viewer = token(&cluster, "bob --role viewer").await?;
     let shown = cluster.does(&format!("{viewer} vm show db")).await?;
     ensure!(shown.contains("hidden from viewers"), "{shown}");

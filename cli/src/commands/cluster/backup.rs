@@ -1,6 +1,5 @@
 //! `clusterctl cluster backup`: backs up and restores the cluster state.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -142,7 +141,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             )?;
             if c.output == Format::Table {
                 output::text(
-                    "  next: clusterctl status; for each other host: clusterctl node add NAME",
+                    "  all users are disabled and all tokens have expired, because some may have been revoked since the backup\n  \
+                     next, on this host: clusterctl user set NAME --enabled, or clusterctl token create NAME --role admin\n  \
+                     then: clusterctl status; for each other host: clusterctl node add NAME",
                 )?;
             }
         }
@@ -181,23 +182,18 @@ fn print_summary(
     }
 }
 
-/// Downloads a backup. The file appears under its name only when it is complete.
+/// Downloads a backup, which has guests' user data and users' password verifiers, to a private file.
 async fn fetch(connection: &mut Connection, name: &str, path: &Path) -> Result<(), CliError> {
-    let unfinished = path.with_extension("part");
-    let mut file = std::fs::File::create(&unfinished)?;
-    let mut offset = 0;
+    let mut bytes: Vec<u8> = Vec::new();
     loop {
         let request = BackupReadRequest {
             name: name.to_owned(),
-            offset,
+            offset: bytes.len() as u64,
         };
         let part = connection.api.backup_read(request).await?.into_inner().data;
         if part.is_empty() {
-            break;
+            return Ok(crate::private_file::write(path, &bytes)?);
         }
-        file.write_all(&part)?;
-        offset += part.len() as u64;
+        bytes.extend_from_slice(&part);
     }
-    file.sync_all()?;
-    Ok(std::fs::rename(&unfinished, path)?)
 }

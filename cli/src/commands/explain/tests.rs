@@ -91,7 +91,9 @@ fn every_setting_is_explained() {
         .unwrap_err()
         .to_string();
     let fields: BTreeSet<&str> = error.split('`').skip(3).step_by(2).collect();
-    assert_eq!(fields, SETTINGS.iter().map(|it| it.name).collect());
+    let retired = cluster_model::replicated::settings::RETIRED_SETTINGS;
+    let rows = SETTINGS.iter().chain(retired);
+    assert_eq!(fields, rows.map(|it| it.name).collect());
     for it in SETTINGS {
         let allowed = it.allowed.to_string();
         assert!(

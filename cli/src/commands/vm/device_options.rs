@@ -72,6 +72,11 @@ pub(super) fn set_nic_option(nic: &mut NicSpec, option: &str) -> Result<(), Valu
         ("trunks", list) => nic.trunks = Some(list.to_owned()),
         ("rate", rate) => nic.rate_bytes_s = Some(bytes_s(rate)?),
         ("link", word) => nic.link_down = Some(is_link_down(word)?),
+        ("trusted", word) => {
+            let is_trusted = super::devices::boolean(word);
+            nic.trusted =
+                Some(is_trusted.map_err(|_| ValueError::Property("trusted", "true or false"))?);
+        }
         ("model", word) => {
             let model = NicModel::of_word(word);
             nic.set_model(model.ok_or(ValueError::Property("model", "virtio or e1000e"))?);

@@ -438,6 +438,7 @@ pub(super) fn describe_nic(nic: &NicSpec) -> String {
         nic.model(),
         if nic.link_down() { ", link down" } else { "" }
     ) + &describe_trunks_and_rate(nic)
+        + if nic.trusted() { ", trusted" } else { "" }
         + &crate::port_security::describe(nic.security.as_ref())
 }
 

@@ -164,6 +164,7 @@ fn check_nic(before: Option<&NicSpec>, nic: &NicSpec) -> Result<(), TeamRefusal>
         trunks: _,
         // Checked by `check_team_ports`.
         security: _,
+        guards: _,
         // These affect only the VM itself.
         model: _,
         slot: _,

@@ -59,6 +59,10 @@ impl Request<'_> {
             Command::DefineVm {
                 vm, spec, disks, ..
             } => self.check_definition(Some(*vm), spec, disks),
+            Command::ChangeVm { vm, change } if change.accept_disks => match state.vms.get(vm) {
+                Some(vm) if state.lost_host_may_write(vm) => Err(TeamRefusal::LostHost),
+                _ => Ok(()),
+            },
             Command::Operation(command) => match &**command {
                 OperationCommand::Start { task, .. } => self.check_task(task),
                 _ => Ok(()),

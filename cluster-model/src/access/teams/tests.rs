@@ -143,10 +143,8 @@ fn the_leader_repeats_the_checks_for_a_learner() {
 
 #[test]
 fn user_data_is_hidden_only_from_viewers() {
-    let mut world = World::new(1, 1_024);
+    let world = World::new(1, 1_024);
     let callers = [Role::Viewer, Role::Operator, Role::Admin].map(|role| caller(role, ""));
-    assert!(!world.state.hides_user_data_from(&callers[0]));
-    world.settings(|it| it.hide_user_data = true);
     let hidden = callers.map(|who| world.state.hides_user_data_from(&who));
     assert_eq!(hidden, [true, false, false]);
 }

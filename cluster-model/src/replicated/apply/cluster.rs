@@ -406,6 +406,9 @@ impl ClusterState {
         if to == crate::feature_levels::COMPARED_RECORDS {
             self.mark_recovered_records(entry);
         }
+        if to == crate::feature_levels::SAFE_DEFAULTS {
+            self.adopt_safe_defaults();
+        }
         if to == crate::replicated::rules::memory::OVERHEAD_LEVEL {
             self.overhead_since = Some(entry.index);
         }

@@ -17,6 +17,9 @@ impl ClusterState {
         if self.level >= crate::feature_levels::LOSSLESS_RECOVERY {
             self.check_sizes_for(command)?;
         }
+        if self.level >= crate::feature_levels::SAFE_DEFAULTS {
+            self.check_fence_holds(command)?;
+        }
         self.check_replica_lock(command)?;
         self.check_not_locked(command)?;
         self.check_record_for(command)?;

@@ -70,8 +70,8 @@ impl ClusterState {
         known.export = is_exclusive.then_some(entry.index);
         // NBD clients may change the disks, which invalidates saved memory.
         known.resumes_from = None;
-        known.is_wanted(on);
         let name = known.name.clone();
+        self.request_run(vm, on)?;
         self.note(
             entry,
             Severity::Info,

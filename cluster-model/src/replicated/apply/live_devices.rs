@@ -31,6 +31,7 @@ impl ClusterState {
                 nics.find(|it| it.bridge == nic.bridge && it.mac.eq_ignore_ascii_case(&nic.mac))
             {
                 nic.security.clone_from(&new.security);
+                nic.guards = new.guards;
             }
         }
         if self.level < LIVE_DEVICE_OPTIONS || vm.pc().is_none() || wanted.spec.boot.pc().is_none()

@@ -327,8 +327,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Blocks automatic restart if the storage cannot fence the lost owner or failover is disabled. `vm start` lifts
-    /// the hold.
+    /// Blocks automatic restart if the storage cannot fence the lost owner or failover is disabled.
     fn hold_after_loss(
         &mut self,
         entry: &mut Entry<'_>,

@@ -8,7 +8,7 @@ use crate::ids::{LogIndex, Name};
 use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
-use crate::replicated::settings::{SETTINGS, Setting, Settings};
+use crate::replicated::settings::{RETIRED_SETTINGS, SETTINGS, Setting, Settings};
 use crate::replicated::state::{ClusterState, Rule, Volume};
 use crate::text::text;
 
@@ -114,7 +114,7 @@ fn differences(old: &Settings, new: &Settings, level: u32) -> Why {
     let fields = |settings: &Settings| match serde_json::to_value(settings) {
         _ if level >= SETTING_VALUES => {
             let field = |row: &Setting| (row.name.into(), (row.read)(settings));
-            SETTINGS.iter().map(field).collect()
+            SETTINGS.iter().chain(RETIRED_SETTINGS).map(field).collect()
         }
         Ok(serde_json::Value::Object(fields)) => fields,
         _ => serde_json::Map::new(),

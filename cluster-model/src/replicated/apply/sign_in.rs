@@ -15,7 +15,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::ClusterState;
 use crate::replicated::state::sign_in::{
-    OidcProvider, PasswordHash, Realm, Session, User, UserRecord,
+    GroupGrant, OidcProvider, PasswordHash, Realm, Session, User, UserRecord,
 };
 use crate::replicated::trust::{ACCESS_TOKENS_MAX, AccessToken, Sha256, TAGS_MAX, TrustRefusal};
 use crate::text::text;
@@ -48,16 +48,23 @@ impl ClusterState {
                 self.sign_in.users.remove(name);
                 self.end_sessions(|_, it| is_of_user(it, name));
                 self.note_trust(entry, "user.removed", text!(UserRemoved, name));
+                self.end_tokens_of(entry, Realm::Local, name);
             }
             SignInCommand::OpenSession(new) => self.open_session(entry, new)?,
             SignInCommand::CloseSessions { ids } => {
                 let first: BTreeSet<String> = ids.iter().map(|it| self.first_session(it)).collect();
                 self.end_sessions(|id, _| first.contains(id));
+                self.end_created_tokens(entry, |id, creator| {
+                    first.contains(id) && creator.subject_in(Realm::Directory).is_some()
+                });
             }
             SignInCommand::SetDirectory(directory) => {
                 // After other changes, the leader compares the sessions with the directory.
                 if directory.is_none() {
                     self.end_sessions(|_, it| it.realm == Realm::Directory);
+                    self.end_created_tokens(entry, |_, it| {
+                        it.subject_in(Realm::Directory).is_some()
+                    });
                 }
                 self.sign_in.directory = directory.clone().map(Arc::new);
                 let detail = match directory {
@@ -66,7 +73,21 @@ impl ClusterState {
                 };
                 self.note_trust(entry, "sign-in.changed", detail);
             }
+            SignInCommand::IdentifyGroups { ids } => {
+                if let Some(directory) = self.sign_in.directory.as_mut().map(Arc::make_mut) {
+                    for GroupGrant { group, .. } in &directory.groups {
+                        if let Some(id) = ids.get(group) {
+                            let known = directory.group_ids.entry(group.clone());
+                            known.or_insert_with(|| id.clone());
+                        }
+                    }
+                }
+            }
             SignInCommand::SetOidc(provider) => {
+                let issuer = self.sign_in.oidc.as_ref().map(|it| &it.issuer);
+                if issuer.is_some() && issuer != provider.as_ref().map(|it| &it.issuer) {
+                    self.end_created_tokens(entry, |_, it| it.subject_in(Realm::Oidc).is_some());
+                }
                 if self.sign_in.oidc.as_deref().map(access_terms)
                     != provider.as_ref().map(access_terms)
                 {
@@ -132,6 +153,9 @@ impl ClusterState {
         };
         self.store_user(entry.index, name, user);
         self.note_trust(entry, kind, detail);
+        if user.disabled || !user.grant.is_full() {
+            self.end_tokens_of(entry, Realm::Local, name);
+        }
         Ok(())
     }
 
@@ -158,7 +182,7 @@ impl ClusterState {
         }
     }
 
-    fn open_session(&mut self, entry: &Entry<'_>, new: &NewSession) -> Result<(), Rejection> {
+    fn open_session(&mut self, entry: &mut Entry<'_>, new: &NewSession) -> Result<(), Rejection> {
         self.check_session(entry, new)?;
         let session = &new.session;
         if let Some((_, user)) = &new.local_user
@@ -185,6 +209,10 @@ impl ClusterState {
         self.trust.access_tokens.insert(new.id.clone(), token);
         (self.sign_in.sessions).insert(new.id.clone(), Arc::new(session.clone()));
         self.trim_sessions(entry.at_ms, new);
+        // An OIDC provider reports a person's access only at a sign-in.
+        if session.realm == Realm::Oidc && !new.grant.is_full() {
+            self.end_tokens_of(entry, Realm::Oidc, &session.subject);
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use crate::text::text;
 const TEAMS_MAX: usize = 1_000;
 
 /// Keeps a team's lists within one log entry.
-const LIST_MAX: usize = 256;
+pub(super) const LIST_MAX: usize = 256;
 
 fn unknown(kind: &str, what: impl ToString) -> Rejection {
     Rejection::Unknown {

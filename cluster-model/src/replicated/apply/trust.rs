@@ -97,6 +97,7 @@ impl ClusterState {
             node = token.node,
             role = token.role.as_str()
         );
+        self.record_creator(entry, id)?;
         self.trust.join_tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "join-token.made", detail);
         Ok(Outcome::Nothing)
@@ -249,7 +250,7 @@ impl ClusterState {
             tokens.retain(|_, known| known.expires_at_ms > entry.at_ms);
             self.end_sessions(|_, _| false);
         }
-        let tokens = &mut self.trust.access_tokens;
+        let tokens = &self.trust.access_tokens;
         check_count_limit(text!(LimitAccessTokens), tokens.len(), ACCESS_TOKENS_MAX)?;
         let tags: Vec<&str> = token.tags.iter().map(Name::as_str).collect();
         let detail = text!(
@@ -263,7 +264,8 @@ impl ClusterState {
                 text!(ScopeTags, tags = tags.join(", "))
             }
         );
-        tokens.insert(id.to_owned(), token);
+        self.record_creator(entry, id)?;
+        self.trust.access_tokens.insert(id.to_owned(), token);
         self.note_trust(entry, "access-token.made", detail);
         Ok(Outcome::Nothing)
     }
@@ -275,6 +277,7 @@ impl ClusterState {
         self.end_sessions(|_, _| false);
         let detail = text!(AccessTokenRevoked, id, user = token.user);
         self.note_trust(entry, "access-token.revoked", detail);
+        self.end_tokens_created_with(entry, id);
         Ok(Outcome::Nothing)
     }
 

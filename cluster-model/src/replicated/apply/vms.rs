@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::specs::{bad, check_policy};
 use super::{Applied, Entry, name_taken};
-use crate::feature_levels::{CREATION_TIMES, PREPARED_DISKS};
+use crate::feature_levels::{CREATION_TIMES, PREPARED_DISKS, SAFE_DEFAULTS};
 use crate::ids::{LogIndex, Name, NodeId, Token, VmId};
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::limits;
@@ -100,20 +100,24 @@ impl Vm {
             Ok(())
         }
     }
-
-    /// Requests that the VM run, and clears its hold and failure history.
-    pub(super) fn is_wanted(&mut self, on: Option<NodeId>) {
-        self.desired = Desired::Running;
-        self.stop_forced = false;
-        self.home = on.or(self.home);
-        self.held = None;
-        self.unfenced = None;
-        self.crashes.clear();
-        self.failed_on.clear();
-    }
 }
 
 impl ClusterState {
+    /// Requests that the VM run, and clears its failure history and any hold that is not for a fence.
+    pub(super) fn request_run(&mut self, vm: VmId, on: Option<NodeId>) -> Result<(), Rejection> {
+        let stays_held = self.level >= SAFE_DEFAULTS && self.awaits_fence(self.vm(vm)?);
+        let known = self.vm_mut(vm)?;
+        known.desired = Desired::Running;
+        known.stop_forced = false;
+        known.home = on.or(known.home);
+        if !stays_held {
+            (known.held, known.unfenced) = (None, None);
+        }
+        known.crashes.clear();
+        known.failed_on.clear();
+        Ok(())
+    }
+
     pub(super) fn create_vm(
         &mut self,
         entry: &mut Entry<'_>,
@@ -187,12 +191,13 @@ impl ClusterState {
             // A host that is back or was removed cannot be confirmed off.
             let replaces_confirmation =
                 self.level >= PREPARED_DISKS && self.unconfirmed_host(known).is_none();
+            let stays_held = self.level >= SAFE_DEFAULTS && !replaces_confirmation;
             let known = self.vm_mut(vm)?;
             if replaces_confirmation {
                 known.unfenced = None;
                 known.lost_host_is_off = known.ownership.owner.is_none();
             }
-            if known.unheard.take().is_some() {
+            if known.unheard.take().is_some() && !stays_held {
                 known.held = None;
             }
             known.accept_disk_list();
@@ -320,7 +325,7 @@ impl ClusterState {
         // A later, gentler request does not take back a forced one that is under way.
         known.stop_forced = desired == Desired::Stopped && (forced || known.stop_forced);
         if desired == Desired::Running {
-            known.is_wanted(on);
+            self.request_run(vm, on)?;
         } else if known.ownership.owner.is_none() {
             known.is_released();
         }

@@ -1,4 +1,6 @@
-//! Defines the commands for local users, sessions and identity providers. All of them need level 4.
+//! Defines the commands for local users, sessions and identity providers.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,12 +22,17 @@ pub enum SignInCommand {
         name: String,
     },
     OpenSession(NewSession),
-    /// Ends sessions, together with those that they continue. Unknown IDs are ignored.
+    /// Ends sessions, together with those that they continue, and tokens that directory users created. Other IDs are
+    /// ignored.
     CloseSessions {
         ids: Vec<String>,
     },
     SetDirectory(Option<Directory>),
     SetOidc(Option<OidcProvider>),
+    /// Records the identifiers of the directory's groups that have none yet.
+    IdentifyGroups {
+        ids: BTreeMap<String, String>,
+    },
 }
 
 /// A session whose proof of identity the proposer has verified.
@@ -66,7 +73,9 @@ impl SignInCommand {
                 [id] => format!("token/{id}"),
                 _ => String::new(),
             },
-            SignInCommand::SetDirectory(_) => "sign-in/directory".to_owned(),
+            SignInCommand::SetDirectory(_) | SignInCommand::IdentifyGroups { .. } => {
+                "sign-in/directory".to_owned()
+            }
             SignInCommand::SetOidc(_) => "sign-in/oidc".to_owned(),
         }
     }

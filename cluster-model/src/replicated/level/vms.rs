@@ -13,7 +13,7 @@ use crate::replicated::state::{
     SnapshotKind, VmChange, VmSpec, Volume,
 };
 use crate::replicated::state::{
-    DiskLimits, NetworkBoot, PortGuard, PortSecurity, VlanSet, Written,
+    DefaultGuards, DiskLimits, NetworkBoot, PortGuard, PortSecurity, VlanSet, Written,
 };
 
 impl<T> super::table::Leveled for Written<T> {
@@ -118,6 +118,10 @@ levels! {
         rate_bytes_s = LIVE_DEVICE_OPTIONS,
         replug = LIVE_DEVICE_OPTIONS,
         security = PORT_SECURITY,
+        guards = SAFE_DEFAULTS,
+    }
+    enum DefaultGuards {
+        Unset = SAFE_DEFAULTS, Trusted = SAFE_DEFAULTS, Mac = SAFE_DEFAULTS, Team = SAFE_DEFAULTS,
     }
     struct PortSecurity = PORT_SECURITY { guards, addresses, rules, set_by_team }
     enum PortGuard {

@@ -203,7 +203,7 @@ pub(crate) fn requirements(
             .get(&node.id)
             .filter(|_| !vm.exported)?;
         if missing.contains(PortSecurity::FILTERED_BRIDGES)
-            && vm.spec.nics.iter().any(|nic| state.has_port_security(nic))
+            && vm.spec.nics.iter().any(|nic| state.is_filtered(nic))
         {
             let why = text!(NeedsNftables).to_owned();
             return Some(("bridges", Err(cannot_run(vm, node)(why))));

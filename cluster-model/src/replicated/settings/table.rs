@@ -48,18 +48,10 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Declare a node lost after",
         hint: "At least 20% and 500 ms longer than the pause.",
     }
-    storage_leases in FailureDetection(4) {
-        meaning: "Whether VMs on fenced storage keep running without a quorum.",
-        details: "A VM then runs for as long as its storage accepts its fencing token. In a cluster created by an \
-                  earlier release, it is off until you set it.",
-        allowed: Allowed::Boolean,
-        title: "Storage leases",
-        hint: "VMs on fenced storage keep running without a quorum.",
-    }
     isolation_response in FailureDetection(5) {
         meaning: "What happens to the VMs of a node that is cut off from the cluster, but alive on shared storage.",
         details: "`keep` leaves them running. `restart` restarts them on other nodes after `isolation_delay_s`. A \
-                  VM's own setting overrides it. It applies only with `storage_leases`.",
+                  VM's own setting overrides it.",
         allowed: Allowed::OneOf(&["keep", "restart"]),
         title: "VMs of an isolated node",
         hint: "Leave them running, or restart them on other nodes.",
@@ -391,22 +383,6 @@ pub const SETTINGS: &[Setting] = settings! {
         title: "Volume",
         hint: "It receives a copy of each backup.",
     }
-    hide_user_data in Access(1) {
-        meaning: "Whether viewers are prevented from reading cloud-init data and kernel command lines.",
-        details: "This includes the SMBIOS serial number, which can hold a cloud-init URL. Operators and admins can \
-                  still read them.",
-        allowed: Allowed::Boolean,
-        title: "Hide user data",
-        hint: "Viewers cannot read cloud-init data or kernel command lines.",
-    }
-    restrict_teams in Access(3) {
-        meaning: "Whether a team without lists is denied all networks, VLANs and volumes.",
-        details: "Otherwise it is unrestricted until `clusterctl team set` gives it lists. In a cluster created by an \
-            earlier release, it is off until you set it.",
-        allowed: Allowed::Boolean,
-        title: "Restrict teams",
-        hint: "A team without lists can use no network or volume.",
-    }
     trusted_proxies in Access(2) {
         meaning: "The reverse proxies whose `X-Forwarded-For` header identifies the client.",
         details: "The audit log and the limits on failed sign-ins then use the client's address. Any host in this \
@@ -418,5 +394,19 @@ pub const SETTINGS: &[Setting] = settings! {
         zero: Some("None"),
         title: "Trusted proxies",
         hint: "Comma-separated addresses or subnets of reverse proxies.",
+    }
+};
+
+/// Former settings. Their keys stay in the state, because old log entries refer to them, and `apply` names them in the
+/// events of those entries. `meaning` tells a user who sets one what applies instead.
+pub const RETIRED_SETTINGS: &[Setting] = settings! {
+    storage_leases in FailureDetection(0) {
+        meaning: "VMs on fenced storage always keep running without a quorum",
+    }
+    hide_user_data in Access(0) {
+        meaning: "viewers can never read cloud-init data or kernel command lines",
+    }
+    restrict_teams in Access(0) {
+        meaning: "a team can use only what `clusterctl team set` lists",
     }
 };

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::qemu_config::is_default;
 use super::{ClusterState, NicSpec};
+use crate::ids::NodeId;
 
 /// Fits a rule with an IPv6 range and two port ranges.
 const TEXT_BYTES_MAX: usize = 160;
@@ -59,6 +60,39 @@ impl ClusterState {
     pub fn has_port_security(&self, nic: &NicSpec) -> bool {
         !nic.security.is_empty() || self.network_security(nic).is_some()
     }
+
+    /// Whether a NIC's host must filter its frames, for port security or for its default guards.
+    pub fn is_filtered(&self, nic: &NicSpec) -> bool {
+        self.has_port_security(nic) || !self.default_guards(nic).is_empty()
+    }
+
+    /// Returns the default guards that apply to a NIC. The NAT network has no tap that a host could filter.
+    pub fn default_guards(&self, nic: &NicSpec) -> &'static [PortGuard] {
+        match nic.guards {
+            DefaultGuards::Unset | DefaultGuards::Trusted => &[],
+            _ if self.port_of(nic, NodeId::default()).0 == NAT_BRIDGE => &[],
+            DefaultGuards::Mac => &[PortGuard::Mac],
+            DefaultGuards::Team => &[PortGuard::Mac, PortGuard::Dhcp, PortGuard::Router],
+        }
+    }
+}
+
+/// The bridge name that stands for user-mode NAT.
+pub const NAT_BRIDGE: &str = "baton-nat";
+
+/// The guards that a NIC gets without being asked for, in addition to its port security.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DefaultGuards {
+    /// None, because the NIC was added below level 6. In a request: not chosen.
+    #[default]
+    Unset,
+    /// None, because an administrator trusts the guest.
+    Trusted,
+    /// The MAC guard.
+    Mac,
+    /// The MAC, DHCP and router guards.
+    Team,
 }
 
 /// A kind of frame that a guest may not send.

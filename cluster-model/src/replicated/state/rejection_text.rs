@@ -8,6 +8,11 @@ use crate::text::text;
 impl Rejection {
     /// Formats the rejection with names in place of the IDs that `Display` prints.
     pub fn in_words(&self, state: &ClusterState) -> String {
+        if let Rejection::NoFence { vm } = self
+            && let Some(doubt) = state.vms.get(vm).and_then(|vm| state.disk_doubt(vm))
+        {
+            return doubt;
+        }
         let (vm, nodes) = self.objects();
         let mut text = self.to_string();
         for node in nodes.into_iter().flatten() {

@@ -27,6 +27,26 @@ pub struct SignInState {
     pub oidc: Option<Arc<OidcProvider>>,
     /// The entry that last changed who gets which access through OIDC.
     pub oidc_revision: LogIndex,
+    /// By the ID of an access token or join token. One that was created on a node's socket has none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub creators: BTreeMap<String, Arc<Creator>>,
+}
+
+/// The access with which a token was created, and with which it ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Creator {
+    /// The realm and subject of the person who created this token, or the one that it was created with.
+    pub person: Option<(Realm, String)>,
+    /// The access token that it was created with, unless that was a person's session.
+    pub token: Option<String>,
+}
+
+impl Creator {
+    /// Returns the person's subject, if the person belongs to this realm.
+    pub fn subject_in(&self, realm: Realm) -> Option<&str> {
+        let (own, subject) = self.person.as_ref()?;
+        (*own == realm).then_some(subject)
+    }
 }
 
 impl SignInState {
@@ -58,6 +78,11 @@ pub struct Grant {
 }
 
 impl Grant {
+    /// Whether it covers the whole cluster as an admin, which is needed to create tokens.
+    pub fn is_full(&self) -> bool {
+        self.role == Role::Admin && self.tags.is_empty()
+    }
+
     /// Combines the grants of a person's groups: the highest role, for the tags of the groups that have that role. A
     /// wide grant of a lower role therefore never widens a higher one.
     pub fn combine<'g>(grants: impl IntoIterator<Item = &'g Grant>) -> Option<Grant> {
@@ -164,6 +189,9 @@ pub struct Directory {
     /// Empty for the server's usual attribute.
     pub user_attribute: String,
     pub groups: Vec<GroupGrant>,
+    /// The identifier, in hex, that each group had when it was first found. A later group of that name gives no access.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub group_ids: BTreeMap<String, String>,
 }
 
 /// An OpenID Connect provider. Empty fields have their defaults.

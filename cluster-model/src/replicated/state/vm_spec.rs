@@ -10,7 +10,7 @@ use super::disks::{Disk, first_path, own_ending};
 use super::hardware::CpuExtras;
 use super::hotplug::{Device, Hotplug};
 use super::identity::VmUuid;
-use super::port_security::PortSecurity;
+use super::port_security::{DefaultGuards, PortSecurity};
 use super::power_actions::PowerRequests;
 use super::qemu_config::{NicModel, QemuConfig, is_default};
 use super::scheduling::SchedulingPolicy;
@@ -58,6 +58,8 @@ pub struct NicSpec {
     /// Applies in addition to the network's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub security: PortSecurity,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub guards: DefaultGuards,
 }
 
 impl NicSpec {

@@ -33,6 +33,8 @@ messages! {
     ClusterCreated(name, node_name) "cluster {name} with its first node {node_name}"
     NodeRunsVms(vms, name) "still runs {vms}; drain it first: clusterctl drain {name}"
     NodeServesMemory(vm) "still serves memory to {vm} after a post-copy migration; wait until that has finished"
+    NodeMayWriteDisks(vm, name)
+        "may still write to the disks of {vm}; power its host off, then run: clusterctl node confirm-off {name}"
     NodeMayWriteLun(name) "may still write to a LUN that has no fence; power its host off, then run: clusterctl node confirm-off {name}"
     NodeHasMigrations "has migrations in progress; wait for them: clusterctl migration list"
     LastNode "is the last node of the cluster"
@@ -76,16 +78,16 @@ messages! {
     HeldOnLun(vm, node)
         "{vm} has a disk on a LUN that {node} may still write to; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     HeldUnfenced(vm, node)
-        "{vm} is on a volume of fence class none, so {node} may still write to it; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
+        "{vm} is on a volume of fence class none, so {node} may still write to it; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     FailoverDisabled
         "its node was lost and failover is disabled for this VM; to start it on another node: clusterctl vm start"
     HeldAfterLoss(name, reason) "{name} is not restarted: {reason}"
 
     // state/advice.rs
     HeldForFormerHost(vm)
-        "{vm} is on a volume of fence class none, so the lost host that ran it may still write to it; make sure that this host is powered off or has rebooted, then run: clusterctl vm start {vm}"
+        "{vm} is on a volume of fence class none, so the lost host that ran it may still write to it; make sure that this host is powered off or has rebooted, then run: clusterctl vm set {vm} --accept-disks && clusterctl vm start {vm}"
     HeldForReturnedHost(vm, node)
-        "{vm} is on a volume of fence class none, and {node} was lost and is back without a reboot; make sure that {vm} no longer runs there, then run: clusterctl vm start {vm}"
+        "{vm} is on a volume of fence class none, and {node} was lost and is back without a reboot; make sure that {vm} no longer runs there, then run: clusterctl vm set {vm} --accept-disks && clusterctl vm start {vm}"
     VolumeOrphaned(volume, url)
         "all nodes that reached volume {volume} have left the cluster. To use its files again, run this on a node that has the storage: clusterctl volume add {volume} '{url}' --nodes NODE. If the storage is permanently lost, delete its VMs with --keep-disks, remove the volume, and restore the VMs from backups"
     RevertInterrupted(vm)
@@ -147,6 +149,7 @@ messages! {
     LimitHashCost "the cost of a password hash in KiB"
     OidcChangedMeanwhile "the OIDC settings changed during the sign-in; start again"
     OidcRemoved "the cluster's OIDC provider was removed"
+    TokenEndedWithCreator(id, user, creator) "access token {id} of {user} revoked, because its creator {creator} lost access"
     AccessTokenRevoked(id, user) "access token {id} of {user} revoked"
     NoTrustedRoot
         "one root must already be trusted, or the nodes would reject the change; add the new root alongside the old one first"

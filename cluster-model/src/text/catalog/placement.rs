@@ -130,7 +130,7 @@ messages! {
     UnfitCordoned "it is cordoned; to return it to service: clusterctl node uncordon"
     UnfitDrained "it is drained; to return it to service: clusterctl node uncordon"
     OffMigrationNetworks(networks) "it has no address on the migration networks ({networks})"
-    NeedsNftables "it cannot use nftables, which port security needs; see: clusterctl node check --all"
+    NeedsNftables "it cannot use nftables, which guards the NICs on bridges; see: clusterctl node check --all"
     BuiltInNeedsKvm "it has no /dev/kvm, which the built-in VMM needs"
     UnfitWithoutKvm "it does not use KVM, but the cluster does; see: clusterctl node check"
 

@@ -78,7 +78,7 @@ messages! {
     WrongDrainState(node, is, hint) "{node} is {is}; {hint}"
     RuleForbids(rule, vm, node) "rule `{rule}` does not allow {vm} on {node}; change the rule, or choose another node"
     NoFence(vm)
-        "{vm} is on a volume of fence class none, so its lost owner may still write to it; make sure that the host is powered off, then run: clusterctl node confirm-off (or, for this VM only: clusterctl vm start)"
+        "{vm} is on a volume of fence class none, so its lost owner may still write to it; make sure that the host is powered off, then run: clusterctl node confirm-off"
     DisksExported(vm) "the disks of {vm} are exported; stop the export first: clusterctl vm stop"
     SnapshotsCannotMigrate(vm)
         "{vm} has snapshots, which cannot migrate with its disks; delete them first (clusterctl vm snapshot list), or migrate it without its disks"

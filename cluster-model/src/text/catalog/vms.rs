@@ -17,7 +17,7 @@ messages! {
     LunsStillWritten(vm, node)
         "{node} may still write to the pass-through LUNs of {vm}; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     HeldWithLuns(vm, node)
-        "{vm} has pass-through LUNs, so {node} may still write to them; make sure that {node} is powered off, then run: clusterctl node confirm-off {node} (or, for this VM only: clusterctl vm start {vm})"
+        "{vm} has pass-through LUNs, so {node} may still write to them; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
 
     // apply/definitions.rs
     SnapshotsBeingRemoved "the VM's deleted snapshots are still being removed; try again shortly"

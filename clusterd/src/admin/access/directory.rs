@@ -135,7 +135,7 @@ async fn verdict(
     if client.is_service_account(&tree, account).await? {
         return Ok(Err(Refusal::ServiceAccount));
     }
-    let groups = Groups::resolve(&tree, &client.settings.groups).await?;
+    let groups = Groups::resolve(&tree, &client.settings).await?;
     let Some(grant) = groups::grant(&groups.of(&tree, account).await?) else {
         return Ok(Err(Refusal::NoRole));
     };

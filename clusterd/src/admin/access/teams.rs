@@ -32,6 +32,11 @@ pub(in crate::admin) fn confine_copy(
     let mut tags: BTreeSet<Name> = spec.tags.iter().filter_map(|it| it.parse().ok()).collect();
     let mut max = u16::MAX;
     if let Some(scope) = who.narrowed_to() {
+        for nic in &mut spec.nics {
+            if nic.trusted.take() == Some(true) {
+                warnings.push("only an admin can make the new VM's NICs trusted".into());
+            }
+        }
         let before = tags.clone();
         tags.retain(|tag| scope.contains(tag));
         // A VM that has none of the caller's tags stays refused.

@@ -1,4 +1,4 @@
-//! Hides the parts of a VM that can hold secrets, for the setting `hide_user_data`.
+//! Hides the parts of a VM that can hold secrets from viewers.
 //!
 //! Each value is replaced by a placeholder that no request may contain. A viewer's copy of a specification therefore
 //! cannot overwrite the real values. Viewers receive specifications only in VM views and backup manifests.

@@ -1,7 +1,9 @@
 //! Converts cluster settings between the API and the replicated state, whose fields have the same names.
 
 use cluster_model::cluster::cpu_report::check_baselines;
+use cluster_model::replicated::settings::{SETTINGS, Setting};
 use cluster_model::{Command, Settings};
+use host_util::failpoint;
 use proto::admin as wire;
 use proto::admin::{SettingsGetRequest, SettingsReply, SettingsSetRequest};
 use serde_json::Value;
@@ -30,7 +32,9 @@ impl AdminService {
             .settings
             .ok_or_else(|| invalid("no setting was specified"))?;
         let state = self.cluster_state()?;
-        let settings = with(&state.settings, &asked_for)?;
+        let mut settings = with(&state.settings, &asked_for)?;
+        // Lets tests reach the state of an upgraded cluster that is not finalized yet.
+        settings.storage_leases &= failpoint::reach("settings.storage_leases").await.is_ok();
         check_baselines(&state, &settings).map_err(|error| invalid(error.to_string()))?;
         self.propose(&change, Command::SetSettings { settings })
             .await?;
@@ -72,44 +76,9 @@ fn wrong(setting: &str, value: &Value, error: &serde_json::Error) -> String {
 }
 
 fn reply(settings: &Settings) -> Result<SettingsReply, Status> {
-    let stored = settings;
-    let settings = serde_json::to_value(settings).and_then(serde_json::from_value);
-    let mut settings: wire::Settings =
-        settings.map_err(|error| Status::internal(error.to_string()))?;
-    // The log omits these while they have their defaults, for the sake of older nodes.
-    settings.backup_volume.get_or_insert_default();
-    settings.hot_guest.get_or_insert_with(|| "slow".into());
-    settings
-        .migration_transport
-        .get_or_insert_with(|| "compression".into());
-    settings.migration_bandwidth_mib_s.get_or_insert_default();
-    settings.migration_networks.get_or_insert_default();
-    settings
-        .admission_policy
-        .get_or_insert_with(|| "warn".into());
-    settings.admission_nodes = Some(stored.admission_nodes);
-    settings.admission_domain = Some(stored.admission_domain);
-    settings.balance_hold_s = Some(stored.balance_hold_s);
-    settings.starts_max = Some(stored.starts_max);
-    settings.quarantine_s = Some(stored.quarantine_s);
-    settings.cpu_baseline_intel = Some(stored.cpu_baseline_intel.to_string());
-    settings.cpu_baseline_amd = Some(stored.cpu_baseline_amd.to_string());
-    settings.allow_emulation = Some(stored.allow_emulation);
-    settings.trash_retention_s = Some(stored.trash_retention_s);
-    settings.full_copies = Some(stored.full_copies);
-    settings.skip_space_check = Some(stored.skip_space_check);
-    settings.storage_leases = Some(stored.storage_leases);
-    settings
-        .isolation_response
-        .get_or_insert_with(|| "keep".into());
-    settings.isolation_delay_s = Some(stored.isolation_delay_s);
-    settings.cluster_networks.get_or_insert_default();
-    settings.cluster_fallbacks = Some(stored.cluster_fallbacks);
-    settings.uplink_wait_s = Some(stored.uplink_wait_s);
-    settings.hide_user_data = Some(stored.hide_user_data);
-    settings.restrict_teams = Some(stored.restrict_teams);
-    settings.memory_overcommit_percent = Some(stored.memory_overcommit_percent);
-    settings.trusted_proxies.get_or_insert_default();
+    let value = |row: &Setting| (row.name.to_owned(), (row.read)(settings));
+    let settings = serde_json::from_value(Value::Object(SETTINGS.iter().map(value).collect()))
+        .map_err(|error| Status::internal(error.to_string()))?;
     Ok(SettingsReply {
         settings: Some(settings),
     })

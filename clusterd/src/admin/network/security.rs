@@ -77,7 +77,7 @@ pub(in crate::admin) fn keep(spec: &mut wire::VmSpec, current: &VmSpec) {
     }
 }
 
-/// Checks that the caller may give a VM these NICs, and records who set their port security.
+/// Checks that the caller may give a VM these NICs, chooses their default guards, and records who set their port security.
 pub(in crate::admin) fn accept(
     state: &ClusterState,
     who: &CallerIdentity,
@@ -90,7 +90,9 @@ pub(in crate::admin) fn accept(
     if spec.nics.iter().any(is_unsupported) {
         return Err(invalid(NOT_ON_NAT));
     }
-    state.check_team_ports(who, before, spec).map_err(|why| {
+    let chosen = state.choose_default_guards(who, before, spec);
+    let checked = chosen.and_then(|()| state.check_team_ports(who, before, spec));
+    checked.map_err(|why| {
         // No other address would help on a network that the team may not use.
         if let Err(why) = state.check_team_nics(who, before, spec) {
             return refuse_team(who, &why);

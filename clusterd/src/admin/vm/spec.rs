@@ -5,6 +5,7 @@ mod description;
 use std::collections::BTreeSet;
 
 use cluster_model::replicated::limits::{NICS_MAX, QEMU_DISKS_MAX, parse_mac};
+use cluster_model::replicated::state::DefaultGuards;
 use cluster_model::replicated::state::{HardwareRevision, PortGuard, San};
 use cluster_model::{
     Boot, Bus, CloudInit, ClusterState, CpuModel, DiskSource, DiskSpec, HotGuest, Name, NicSpec,
@@ -79,6 +80,11 @@ pub fn parse(spec: wire::VmSpec) -> Result<(VmSpec, Vec<DiskSpec>), Status> {
         rate_bytes_s: nic.rate_bytes_s.filter(|rate| *rate != 0),
         replug: false,
         security: securities.next().unwrap_or_default(),
+        guards: match nic.trusted {
+            None => DefaultGuards::Unset,
+            Some(true) => DefaultGuards::Trusted,
+            Some(false) => DefaultGuards::Mac,
+        },
         slot: nic_slots.next(),
         bridge: nic.bridge,
         mac: nic.mac,

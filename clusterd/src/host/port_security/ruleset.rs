@@ -154,7 +154,10 @@ impl Chains<'_> {
     ) -> Vec<String> {
         let (own, network) = (&nic.security, state.network_security(nic));
         let layers: Vec<&PortSecurity> = network.into_iter().chain([own]).collect();
-        let has = |guard: PortGuard| layers.iter().any(|it| it.guards.contains(&guard));
+        let has = |guard: PortGuard| {
+            state.default_guards(nic).contains(&guard)
+                || layers.iter().any(|it| it.guards.contains(&guard))
+        };
         let mac = parse_mac(&nic.mac).unwrap_or_default();
         let (mut rules, mut checks) = (Vec::<String>::new(), Vec::<String>::new());
         if direction == PortDirection::Out {

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -56,11 +57,12 @@ impl Store {
         self.open(volume).files()?.remove_backup(plain(name)?).await
     }
 
-    /// Copies a backup to a local file, which must not exist.
+    /// Copies a backup to a local file, which must not exist. Only its owner can read it, because it has secrets.
     pub async fn read_backup(&self, volume: &VolumeRef, name: &DiskPath, to: &Path) -> Result<()> {
         let file = std::fs::File::options()
             .write(true)
             .create_new(true)
+            .mode(0o600)
             .open(to)
             .map_err(|error| {
                 VolumeError::from_io(&to.display().to_string(), "create the file", error)

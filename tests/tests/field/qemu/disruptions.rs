@@ -147,8 +147,7 @@ async fn freezes_and_has_its_clock_set(cluster: &TestCluster) -> anyhow::Result<
     cluster.shell(VM, "date -s 2001-01-01").await?;
     let host = cluster.vm(VM).await?.node;
     // The host withdraws the storage lease while it still has its own.
-    let off = ["cluster", "set", "storage_leases=false"];
-    cluster.ctl_at(&host, &off).await?.ended(0)?;
+    cluster.turn_off_storage_leases(&host).await?;
     // Without a quorum, the VM cannot fail over.
     for node in ["n1", "n2"] {
         cluster.isolate(node, false);

@@ -85,7 +85,8 @@ fn a_guest_never_sends_from_a_forged_address() -> anyhow::Result<()> {
                 .does("vm set pc --edit-nic 0,addresses=10.77.0.9")
                 .await?;
             guest_finds(&cluster, &ping_from(9)).await?;
-            cluster.does("vm set pc --edit-nic 0,addresses=off").await?;
+            let open = "vm set pc --edit-nic 0,addresses=off,trusted=true";
+            cluster.does(open).await?;
             cluster.does("network update prod --guards off").await?;
             tables(0).await?;
 
@@ -99,4 +100,22 @@ fn a_guest_never_sends_from_a_forged_address() -> anyhow::Result<()> {
             is_confined(&cluster).await
         },
     )
+}
+
+#[test]
+fn a_new_nic_cannot_forge_its_mac_until_it_is_trusted() -> anyhow::Result<()> {
+    const FORGED: &str = "02:00:00:00:00:99";
+    in_lab("qemu_default_guards", Setup::nodes(1), async |cluster| {
+        boot(&cluster, "--firmware bios --memory 256").await?;
+        cluster.does("vm set pc --add-nic lan").await?;
+        guest_finds(&cluster, &ping_from(2)).await?;
+        let forge = format!("ifconfig eth0 down hw ether {FORGED} up");
+        cluster.shell(VM, &forge).await?;
+        cluster.shell(VM, &format!("! {}", ping_from(2))).await?;
+        ensure!(!run("bridge fdb show")?.contains(FORGED));
+        cluster.does("vm set pc --edit-nic 0,trusted=true").await?;
+        guest_finds(&cluster, &ping_from(2)).await?;
+        ensure!(run("bridge fdb show")?.contains(FORGED));
+        Ok(())
+    })
 }

@@ -40,13 +40,14 @@ pub(super) const CODES: &[ErrorCode] = &[
     },
     ErrorCode {
         name: "E-FENCE",
-        meaning: "The VM cannot fail over, because its lost node might still write to its disks.",
+        meaning: "The VM cannot start or fail over, because its lost node might still write to its disks.",
         causes: &[
             "A disk is on a volume with fence class `none`, and the host is not known to be off.",
         ],
         next_steps: &[
-            "Make sure that the host is powered off, then run `clusterctl node confirm-off NODE`, or `clusterctl \
-             vm start NAME` for this VM only.",
+            "Make sure that the host is powered off, then run `clusterctl node confirm-off NODE`.",
+            "If the host is back without a reboot, or a recovery has removed it, make sure that the VM does not run \
+             there, then run `clusterctl vm set NAME --accept-disks`.",
             "To automate this, configure a fence agent.",
         ],
         manual: Some("how-to/high-availability.md#fencing"),

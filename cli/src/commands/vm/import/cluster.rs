@@ -212,6 +212,7 @@ pub(super) fn spec(vm: &SourceVm, volume: &str) -> VmSpec {
         trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
         rate_bytes_s: nic.rate_bytes_s,
         security: None,
+        trusted: None,
     };
     VmSpec {
         vcpus: vm.vcpus,

@@ -11,7 +11,7 @@ use crate::replicated::command::operations::{KeyCommand, OperationCommand};
 use crate::replicated::command::remote::RemoteCommand;
 use crate::replicated::command::{Command, SchedulingCommand, SignInCommand, TrashCommand};
 use crate::replicated::event::Object;
-use crate::replicated::settings::SETTINGS;
+use crate::replicated::settings::{RETIRED_SETTINGS, SETTINGS};
 use crate::replicated::state::operations::{ScheduleOptions, Task};
 use crate::replicated::state::remotes::Share;
 use crate::replicated::state::sign_in::{Directory, GroupGrant, OidcProvider, User};
@@ -117,7 +117,9 @@ impl Subject {
                 Subject::Session(new.id.clone(), user)
             }
             SignInCommand::CloseSessions { .. } => Subject::Other,
-            SignInCommand::SetDirectory(_) => Subject::Directory,
+            SignInCommand::SetDirectory(_) | SignInCommand::IdentifyGroups { .. } => {
+                Subject::Directory
+            }
             SignInCommand::SetOidc(_) => Subject::Oidc,
         }
     }
@@ -237,7 +239,7 @@ impl ClusterState {
     }
 
     fn describe_cluster(&self, it: &mut Description) {
-        for setting in SETTINGS {
+        for setting in SETTINGS.iter().chain(RETIRED_SETTINGS) {
             it.show(setting.name, (setting.read)(&self.settings));
         }
         it.show("level", self.level);
@@ -475,6 +477,7 @@ impl ClusterState {
             bind_password,
             user_attribute,
             groups,
+            group_ids: _,
         }) = self.sign_in.directory.as_deref()
         else {
             return;

@@ -127,7 +127,7 @@ impl ClusterState {
                 };
                 self.track_handover(entry, vm, handover.point);
                 if handover.starts {
-                    self.vm_mut(vm)?.is_wanted(None);
+                    self.request_run(vm, None)?;
                 }
                 let detail = text!(TookOver, name, cluster);
                 self.note_replica(entry, vm, (Severity::Info, "replica.switched"), detail);
@@ -176,7 +176,7 @@ impl ClusterState {
         let known = self.vm_mut(vm)?;
         // The guest's clock and state have gone back.
         known.generation = Some(known.ownership.token);
-        known.is_wanted(None);
+        self.request_run(vm, None)?;
         let (name, cluster) = self.replica_labels(vm);
         let detail = text!(FailedOver, name, cluster, point);
         self.note_replica(entry, vm, (Severity::Warn, "replica.failed-over"), detail);

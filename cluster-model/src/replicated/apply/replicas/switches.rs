@@ -82,7 +82,8 @@ impl ClusterState {
                 && switch.starts
                 && known.desired == Desired::Stopped
             {
-                known.is_wanted(None);
+                // The VM exists, so this cannot fail.
+                let _ = self.request_run(id, None);
             }
             let detail = text!(SwitchCancelled, name = self.vm_label(id), why);
             self.note_replica(

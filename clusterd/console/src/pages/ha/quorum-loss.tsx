@@ -1,7 +1,6 @@
 // Shows which VMs pause when their node loses the quorum.
 import type { Schema } from "../../api/types";
 import { capitalize } from "../../lib/format";
-import { href } from "../../lib/router";
 import { ObjectLink } from "../../ui/badge";
 import { Card } from "../../ui/layout";
 import { Notice } from "../../ui/states";
@@ -20,7 +19,7 @@ export function QuorumLoss({ status: { armed, storage_leases, pausing } }: { sta
       {!armed && <Notice tone="info">No VM pauses until failover is armed again.</Notice>}
       {!storage_leases && (
         <Notice tone="warn" title="Every VM pauses">
-          To keep VMs on fenced storage running, turn on storage leases in the <a href={href("settings")}>settings</a>.
+          To keep VMs on fenced storage running, finalize the upgrade.
         </Notice>
       )}
       {storage_leases && (

@@ -40,6 +40,7 @@ export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
     mac,
     mtu: String(nic?.mtu ?? ""),
     model: nic?.model ?? "virtio",
+    trusted: String(nic?.trusted ?? true),
   };
   const { values, field, update } = useForm(before);
   const changed = (Object.keys(before) as (keyof typeof before)[]).filter((key) => values[key] !== before[key]);
@@ -57,6 +58,7 @@ export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
     mtu: Number(values.mtu) || null,
     model: values.model,
     security: nic?.security,
+    trusted: changed.includes("trusted") ? values.trusted === "true" : nic?.trusted,
   };
   const isPc = pcOf(spec) !== undefined;
   const isReplaced = changed.some((key) => key === "mac" || key === "mtu" || key === "model");
@@ -102,6 +104,11 @@ export function EditNicDialog({ vm, mac }: { vm: Vm; mac: string }) {
           onChange={(isUp) => update({ link: isUp ? "up" : "down" })}
         />
       )}
+      <CheckField
+        label="Trusted: may use other MAC addresses, as a router or nested host does"
+        value={values.trusted === "true"}
+        onChange={(isTrusted) => update({ trusted: String(isTrusted) })}
+      />
     </FormDialog>
   );
 }

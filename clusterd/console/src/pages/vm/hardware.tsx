@@ -85,7 +85,7 @@ function bootOrder({ cdrom_first, network_boot }: Schema<"DiskBoot">): string {
     .join(", ");
 }
 
-/** With the setting `hide_user_data`, viewers get this text in place of values that can hold secrets. */
+/** Viewers get this text in place of values that can hold secrets. */
 const HIDDEN = "(hidden from viewers)";
 
 function Hidden() {

@@ -1,4 +1,5 @@
-//! The leader's task that ends the sessions of directory users who could no longer sign in with the same access.
+//! The leader's task that ends the sessions of directory users who could no longer sign in with the same access, and the
+//! tokens that they created. It also records which object each configured group is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::time::Duration;
 
 use cluster_model::ClusterState;
 use cluster_model::replicated::command::SignInCommand;
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use cluster_model::replicated::state::sign_in::{Directory, Grant, Realm};
 
 use crate::faults::OptionalPart;
@@ -24,12 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Keeps a log entry small.
 const SESSIONS_PER_ENTRY_MAX: usize = 256;
 
-/// The ID and the access of each session, by subject.
-type Sessions = BTreeMap<String, Vec<(String, Grant)>>;
+/// The ID and the access of each session, by subject. A token that the person created has no access listed.
+type Sessions = BTreeMap<String, Vec<(String, Option<Grant>)>>;
 
 /// The result of comparing the sessions with one server.
 struct Findings {
     outdated: Vec<String>,
+    new_group_ids: BTreeMap<String, String>,
     problems: Vec<String>,
 }
 
@@ -96,6 +99,13 @@ async fn recheck(
             Err(error) => tracing::warn!(%error, "cannot end outdated directory sessions"),
         }
     }
+    let ids = findings.new_group_ids;
+    if !ids.is_empty() && member.state().level >= SAFE_DEFAULTS && is_in_force(node, settings) {
+        let command = SignInCommand::IdentifyGroups { ids };
+        if let Err(error) = member.log.propose_own(command.into()).await {
+            tracing::warn!(%error, "cannot record the directory's groups");
+        }
+    }
     Ok(findings.problems)
 }
 
@@ -111,7 +121,15 @@ fn sessions(state: &ClusterState, now_ms: u64) -> Sessions {
                 tags: token.tags.clone(),
             };
             let of_subject = sessions.entry(session.subject.clone()).or_default();
-            of_subject.push((id.clone(), grant));
+            of_subject.push((id.clone(), Some(grant)));
+        }
+    }
+    for (id, creator) in &state.sign_in.creators {
+        if let Some(subject) = creator.subject_in(Realm::Directory)
+            && state.trust.access_tokens.contains_key(id)
+        {
+            let of_subject = sessions.entry(subject.to_owned()).or_default();
+            of_subject.push((id.clone(), None));
         }
     }
     sessions
@@ -123,34 +141,53 @@ async fn compare(
     sessions: &Sessions,
     now_ms: u64,
 ) -> Result<Findings, DirectoryError> {
-    let groups = Groups::resolve(&tree, &settings.groups).await?;
+    let groups = Groups::resolve(&tree, settings).await?;
     let (mut outdated, mut account_problem) = (Vec::new(), None);
     for (subject, open) in sessions {
-        let grant = match grant_of(&tree, &groups, subject, now_ms).await {
+        let (found, is_certain) = match standing(&tree, &groups, subject, now_ms).await {
             // This person could not sign in either, and must not prevent the check of the others.
             Err(error @ (DirectoryError::HiddenGroups(_) | DirectoryError::TooManyGroups(_))) => {
                 account_problem = Some(error.to_string());
-                None
+                (Standing::Gone, false)
             }
-            grant => grant?,
+            found => (found?, true),
         };
-        let differing = open.iter().filter(|it| Some(&it.1) != grant.as_ref());
+        // A person can sign in again, but a token is gone for good, so a group that cannot be read must not end it.
+        let (grant, is_certain) = match found {
+            Standing::Gone => (None, is_certain),
+            Standing::Has(grant) => (grant, groups.problems.is_empty()),
+        };
+        let differing = open.iter().filter(|(_, access)| match access {
+            Some(_) => *access != grant,
+            None => is_certain && !grant.as_ref().is_some_and(Grant::is_full),
+        });
         outdated.extend(differing.map(|it| it.0.clone()));
     }
-    let problems = groups.problems.into_iter().chain(account_problem).collect();
-    Ok(Findings { outdated, problems })
+    Ok(Findings {
+        outdated,
+        new_group_ids: groups.ids_missing_from(settings),
+        problems: groups.problems.into_iter().chain(account_problem).collect(),
+    })
 }
 
-async fn grant_of(
+/// What the directory says about a person.
+enum Standing {
+    /// The account is disabled or does not exist.
+    Gone,
+    /// The access that the person's groups give.
+    Has(Option<Grant>),
+}
+
+async fn standing(
     tree: &Tree,
     groups: &Groups,
     subject: &str,
     now_ms: u64,
-) -> Result<Option<Grant>, DirectoryError> {
+) -> Result<Standing, DirectoryError> {
     match people::by_subject(tree, subject).await? {
-        Found::One(person) if !person.is_disabled(now_ms) => {
-            Ok(groups::grant(&groups.of(tree, &person).await?))
-        }
-        Found::One(_) | Found::Nothing | Found::Several => Ok(None),
+        Found::One(person) if !person.is_disabled(now_ms) => Ok(Standing::Has(groups::grant(
+            &groups.of(tree, &person).await?,
+        ))),
+        Found::One(_) | Found::Nothing | Found::Several => Ok(Standing::Gone),
     }
 }

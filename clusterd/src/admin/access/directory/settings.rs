@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cluster_model::Command;
 use cluster_model::replicated::command::SignInCommand;
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use cluster_model::replicated::state::sign_in::Directory;
 use futures::future::join_all;
 use proto::admin::{
@@ -49,6 +50,7 @@ impl AccountsService {
         if let Some(new) = &mut directory {
             let entered = request.bind_password.as_deref();
             let stored = state.sign_in.directory.as_deref();
+            keep_group_ids(new, stored);
             if keeps_password(new, entered, stored)? {
                 new.bind_password = stored.and_then(|it| it.bind_password.clone());
             }
@@ -58,7 +60,14 @@ impl AccountsService {
                     None => providers::open(&self.node, new.bind_password.as_ref()).await?,
                 };
                 let client = Client::new(Arc::new(new.clone()), password);
-                accept(&new.servers, &probe_all(&client).await)?;
+                let probes = probe_all(&client).await;
+                accept(&new.servers, &probes)?;
+                if state.level >= SAFE_DEFAULTS {
+                    for (_, groups) in probes.iter().flatten() {
+                        let found = groups.ids_missing_from(new);
+                        new.group_ids.extend(found);
+                    }
+                }
             }
             if let Some(password) = entered {
                 new.bind_password = providers::seal(&self.node, "bind_password", password)?;
@@ -127,7 +136,17 @@ fn parse(settings: &DirectorySettings) -> Result<Directory, Status> {
         bind_password: None,
         user_attribute,
         groups: providers::groups(&settings.groups)?,
+        group_ids: Default::default(),
     })
+}
+
+/// A group stays the same object for as long as it is configured, unless all servers are replaced.
+fn keep_group_ids(new: &mut Directory, stored: Option<&Directory>) {
+    if let Some(old) = stored.filter(|old| old.servers.iter().any(|it| new.servers.contains(it))) {
+        new.group_ids = old.group_ids.clone();
+        let groups = &new.groups;
+        (new.group_ids).retain(|name, _| groups.iter().any(|it| it.group == *name));
+    }
 }
 
 /// Whether the stored password stays. It may go only where it went before, or an administrator who does not know it could
@@ -161,7 +180,7 @@ async fn probe_all(client: &Client) -> Vec<Probe> {
 
 async fn probe(client: &Client, url: &str) -> Probe {
     let tree = client.open(url).await?;
-    let groups = Groups::resolve(&tree, &client.settings.groups).await?;
+    let groups = Groups::resolve(&tree, &client.settings).await?;
     Ok((tree, groups))
 }
 

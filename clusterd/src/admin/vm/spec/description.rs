@@ -1,6 +1,7 @@
 //! Converts a VM's specification from the replicated state to the API's format.
 
 use cluster_model::replicated::level::{HARDWARE_REVISIONS, IDENTITY};
+use cluster_model::replicated::state::DefaultGuards;
 use cluster_model::{
     Boot, Bus, ClusterState, CpuModel, Disk, HotGuest, Name, OnEnd, OnIsolation, QemuConfig,
     Transport, Vm, VmSpec,
@@ -107,6 +108,8 @@ pub(in crate::admin) fn describe(
         trunks: (!nic.trunks.is_empty()).then(|| nic.trunks.to_string()),
         rate_bytes_s: nic.rate_bytes_s,
         security: crate::admin::network::security::describe(&nic.security),
+        trusted: (nic.guards != DefaultGuards::Unset)
+            .then_some(nic.guards == DefaultGuards::Trusted),
         model: wire::NicModel::from(nic.model).into(),
     });
     wire::VmSpec {

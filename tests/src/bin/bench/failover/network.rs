@@ -35,7 +35,7 @@ pub(super) async fn measure(
     let stop = format!("vm stop {WORKER} --force");
     lab.cluster.does(&stop).await?;
     let with = writes_per_s(lab).await?;
-    lab.cluster.does("cluster set storage_leases=false").await?;
+    lab.cluster.turn_off_storage_leases("n1").await?;
     let without = writes_per_s(lab).await?;
     let added = with
         .iter()
