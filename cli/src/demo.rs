@@ -57,7 +57,7 @@ pub struct Args {
     /// Keep the cluster's directory, with its logs and data, and print its path.
     #[arg(long)]
     keep: bool,
-    /// The directory for the demo cluster.
+    /// The directory for the demo cluster, which must be new or empty.
     #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
     /// Run the demo with a VM that boots from a copy of this qcow2 or raw disk image, such as a
@@ -80,7 +80,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let image = args.guest.map(|path| Image::open(&path, args.firmware));
     let image = image.transpose()?;
     let folder = match args.folder.clone() {
-        Some(folder) => folder,
+        Some(folder) => std::path::absolute(folder)?,
         // An unpredictable name, which another user cannot have created first.
         None => tempfile::Builder::new()
             .prefix("baton-demo-")
@@ -89,8 +89,9 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     // A separate loopback subnet avoids conflicts with other demos and the dev cluster.
     let third = u8::try_from(std::process::id() % 200 + 20).unwrap_or(20);
-    let plan = Plan {
-        folder: folder.clone(),
+    let mut plan = Plan {
+        folder,
+        owns_folder: args.folder.is_none(),
         subnet: [127, 43, third],
         memory_mib: 2048,
         cpus: 4,
@@ -101,6 +102,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         relays_storage_only: true,
         ..Plan::default()
     };
+    plan.claim_folder()?;
     let links = Relay::start(&plan.relay_pairs(3)).await?;
     match host_util::guests::kvm() {
         _ if image.is_some() => {
@@ -129,17 +131,15 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     };
     let failed = !matches!(&outcome, Ok(report) if report.ok);
     if args.keep || failed {
-        // Stop everything, but keep the logs.
-        for at in 0..cluster.nodes.len() {
-            cluster.kill_node(at);
-        }
-        let kept = std::env::temp_dir().join(format!("baton-demo-{}-kept", std::process::id()));
-        let _ = std::fs::rename(&folder, &kept);
-        cluster.plan.folder = folder.clone();
-        std::fs::create_dir_all(&folder)?;
-        narrate(&format!("logs and data: {}", kept.display()));
+        cluster.kill_everything();
+        narrate(&format!(
+            "logs and data: {}\n  to remove them: clusterctl dev down{}",
+            cluster.plan.folder.display(),
+            cluster.plan.folder_option()
+        ));
+    } else {
+        cluster.down()?;
     }
-    cluster.down()?;
     let report = outcome?;
     if is_json {
         output::json(&report)?;
@@ -158,8 +158,9 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
 async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, CliError> {
     let mut report = Report::default();
     let mut connection = cluster.connect(0).await?;
-    let folder = cluster.plan.folder.clone();
-    let witness = |name: &str| Witness::new(folder.join(format!("witness-{name}")));
+    let witnesses = cluster.add_entry("witnesses")?;
+    std::fs::create_dir(&witnesses)?;
+    let witness = |name: &str| Witness::new(witnesses.join(name));
 
     heading(
         1,
@@ -201,7 +202,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         "Shared-nothing migration. The disk moves with the VM to a directory that only the destination has, and then back.",
     );
     let to = other_node(&mut connection, &to).await?;
-    let own = folder.join("own-disks");
+    let own = cluster.add_entry(OWN_VOLUME)?;
     std::fs::create_dir_all(&own)?;
     let request = VolumeAddRequest {
         change: Some(change(None, "demo")),
@@ -251,7 +252,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
         7,
         "A second cluster. A VM moves to a standalone host and back, with its disk. The source's log decides who owns it.",
     );
-    second_cluster::perform(&mut report, &cluster.plan, &mut connection).await?;
+    second_cluster::perform(&mut report, cluster, &mut connection).await?;
 
     heading(
         8,

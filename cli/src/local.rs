@@ -4,6 +4,7 @@
 //! up beside this one, then in `PATH`.
 
 mod bootstrap;
+mod folder;
 mod nat;
 mod process;
 pub mod relay;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::{self, CliError, Connection, Endpoint};
 use crate::private_file;
+use folder::RECORD;
 use process::{STOP_TIMEOUT, kill_all, kill_started, programs_of, spawn};
 
 pub use process::{processes_of, program};
@@ -41,6 +43,12 @@ pub const NODES_MAX: u8 = 9;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
     pub folder: PathBuf,
+    /// Whether the directory was created for this cluster.
+    #[serde(default)]
+    pub owns_folder: bool,
+    /// The files and directories that were created in it, besides those of the members and the network.
+    #[serde(default)]
+    pub entries: Vec<PathBuf>,
     /// The first three octets of the loopback addresses, such as `127.42.7`.
     pub subnet: [u8; 3],
     /// Whether to use addresses under `fd00::/16` instead. The caller must have assigned them (tests).
@@ -382,36 +390,36 @@ impl LocalCluster {
         kill_started(std::mem::take(&mut node.pid), &node.folder);
     }
 
-    /// Kills every process of the cluster and removes its directory.
+    /// Kills every process of the cluster and removes its files.
     pub fn down(mut self) -> Result<(), CliError> {
         self.kill_everything();
-        fs::remove_dir_all(&self.plan.folder)?;
-        Ok(())
+        self.remove_files()
     }
 
-    fn kill_everything(&mut self) {
+    /// Kills every process of the cluster, and keeps its files.
+    pub(crate) fn kill_everything(&mut self) {
         for at in 0..self.nodes.len() {
             self.kill_node(at);
         }
-        let nat = self.plan.nat_folder();
-        for pid in programs_of(&nat) {
-            kill_started(pid, &nat);
+        for folder in self.plan.entries.iter().chain([&self.plan.nat_folder()]) {
+            for pid in programs_of(folder) {
+                kill_started(pid, folder);
+            }
         }
         kill_all(&programs_of(&self.nfs.folder), &self.nfs.folder);
         kill_started(self.nfs.pid, &self.nfs.folder);
-        let _ = fs::remove_file(self.plan.folder.join("cluster.json"));
     }
 
     /// Writes `cluster.json` for later commands.
     pub fn save(&self) -> Result<(), CliError> {
-        let path = self.plan.folder.join("cluster.json");
+        let path = self.plan.folder.join(RECORD);
         private_file::write(&path, &serde_json::to_vec_pretty(self)?)?;
         Ok(())
     }
 
     /// Reads `cluster.json`.
     pub fn load(folder: &Path) -> Result<LocalCluster, CliError> {
-        let path = folder.join("cluster.json");
+        let path = folder.join(RECORD);
         let text = private_file::read(&path, FILE_BYTES_MAX)
             .map_err(CliError::local)?
             .ok_or_else(|| {

@@ -39,14 +39,14 @@ pub enum Command {
         /// Declare a node lost after 2.8 s instead of 4 s.
         #[arg(long)]
         fast: bool,
-        /// The cluster's directory. Clusters in different directories run side by side.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
+        /// The cluster's directory, which must be new or empty. Clusters in different directories run side by side.
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
-    /// Stop and delete the local cluster and all its VMs.
+    /// Stop and delete the local cluster and all its VMs. Files that you added to its directory stay.
     Down {
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
     /// Simulate a power failure: send SIGKILL to a node's clusterd, storage broker and VMM
@@ -58,7 +58,7 @@ pub enum Command {
         #[arg(long)]
         clusterd: bool,
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
     /// Restart a killed node.
@@ -66,7 +66,7 @@ pub enum Command {
         /// The node's name, such as n1.
         node: String,
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = default_folder())]
+        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
 }
@@ -106,21 +106,6 @@ fn context_name(plan: &Plan) -> String {
         0 => "dev".into(),
         third => format!("dev-{}", u16::from(third) + 1),
     }
-}
-
-/// The option that selects this cluster in other `dev` commands.
-fn folder_option(plan: &Plan) -> String {
-    if plan.folder == default_folder() {
-        return String::new();
-    }
-    format!(
-        " --dir '{}'",
-        plan.folder.display().to_string().replace('\'', r"'\''")
-    )
-}
-
-fn default_folder() -> PathBuf {
-    std::env::temp_dir().join(format!("baton-dev-{}", nix::unistd::getuid()))
 }
 
 /// Saves the cluster as a context. Returns the option that selects it, which is empty for the current context.
@@ -182,7 +167,7 @@ fn public_json(cluster: &LocalCluster, kept: bool) -> serde_json::Value {
 }
 
 fn summary_text(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>) -> String {
-    let (name, folder) = (context_name(&cluster.plan), folder_option(&cluster.plan));
+    let (name, folder) = (context_name(&cluster.plan), cluster.plan.folder_option());
     let (how, with) = match ask.as_deref() {
         Ok("") => (
             format!("it is the current context, {name}: clusterctl status"),
@@ -212,11 +197,11 @@ fn summary_text(nodes: u8, cluster: &LocalCluster, ask: Result<String, CliError>
     };
     if nodes == 1 {
         return format!(
-            "✔ 1 node is up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl dev down{folder}"
+            "✔ 1 node is up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --self-check --disk vol-a:64MiB\n  clusterctl dev down{folder}"
         );
     }
     format!(
-        "✔ {nodes} nodes are up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
+        "✔ {nodes} nodes are up; all connections use TLS 1.3{guests}\n  {how}\n  clusterctl{with} vm create web-1 --self-check --disk vol-a:64MiB\n  clusterctl{with} migrate web-1\n  clusterctl dev kill n2{folder}      (then: clusterctl{with} events -f)\n  clusterctl dev down{folder}"
     )
 }
 
@@ -283,12 +268,13 @@ pub(crate) async fn run_with(
                 ..Plan::default()
             };
             let _reservation = reserve_subnet(&mut plan)?;
-            let cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
+            plan.claim_folder()?;
+            let mut cluster = LocalCluster::up(plan, nodes, |step| eprintln!("  {step}")).await?;
             let ask = save_context(&cluster);
             cluster.add_nat(c.change_of("nat")).await?;
             eprintln!("  network nat: DHCP and NAT for guests, with SSH forwarded from loopback");
             if let Some(size_mib) = lun_mib {
-                lun::add(c, &cluster, size_mib).await?;
+                lun::add(c, &mut cluster, size_mib).await?;
             }
             match c.output {
                 Format::Json => output::json(&public_json(&cluster, ask.is_ok()))?,
@@ -297,6 +283,7 @@ pub(crate) async fn run_with(
         }
         Command::Down { folder } => {
             let cluster = LocalCluster::load(&folder)?;
+            cluster.require_folder(&folder)?;
             let (name, token) = (context_name(&cluster.plan), cluster.token().ok());
             cluster.down()?;
             if let Err(error) = remove_context(&name, token.as_ref()) {
@@ -323,7 +310,7 @@ pub(crate) async fn run_with(
                 output::text(format!(
                     "✔ killed {node}; watch: clusterctl -C {} events -f; to restart it: clusterctl dev start {node}{}",
                     context_name(&cluster.plan),
-                    folder_option(&cluster.plan)
+                    cluster.plan.folder_option()
                 ))?;
             }
         }

@@ -16,12 +16,14 @@ use crate::local::{LocalCluster, Plan};
 /// Starts a standalone host, pairs it with the cluster, and moves a VM there and back with its disk.
 pub(super) async fn perform(
     report: &mut Report,
-    plan: &Plan,
+    cluster: &mut LocalCluster,
     home: &mut Connection,
 ) -> Result<(), CliError> {
+    let folder = cluster.add_entry("host-b")?;
+    let plan = &cluster.plan;
     let [first, second, third] = plan.subnet;
     let other_plan = Plan {
-        folder: plan.folder.join("host-b"),
+        folder,
         subnet: [first, second + 2, third],
         memory_mib: plan.memory_mib,
         cpus: plan.cpus,

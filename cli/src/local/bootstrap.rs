@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use proto::token::Secret;
@@ -14,7 +13,8 @@ const JOIN_TOKEN_TTL_S: u64 = 600;
 
 impl LocalCluster {
     /// Starts the NFS server and the nodes, creates the cluster, joins the nodes and adds the volume `vol-a`. Reports
-    /// each step to `progress`, and stops all processes if one fails.
+    /// each step to `progress`, and stops all processes if one fails. For a directory that a user named, call
+    /// `Plan::claim_folder` first.
     pub async fn up(
         plan: Plan,
         nodes: u8,
@@ -25,20 +25,7 @@ impl LocalCluster {
                 "cannot start {nodes} nodes: use 1 to {NODES_MAX}"
             )));
         }
-        if plan.folder.join("cluster.json").exists() {
-            return Err(CliError::Local(format!(
-                "there is a local cluster in {} already; stop it first: clusterctl dev down",
-                plan.folder.display()
-            )));
-        }
         fs::create_dir_all(&plan.folder)?;
-        // The default parent is world-writable. A user who created the directory first could change what runs in it.
-        if fs::metadata(&plan.folder)?.uid() != nix::unistd::geteuid().as_raw() {
-            return Err(CliError::Local(format!(
-                "{} belongs to another user; choose another directory with --dir",
-                plan.folder.display()
-            )));
-        }
         let member = |name: String, number: u8, port: u16| Member {
             folder: plan.folder.join(&name),
             name,
@@ -66,17 +53,19 @@ impl LocalCluster {
         match cluster.assemble(&mut progress).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
-                let logs = cluster.plan.folder.clone();
                 cluster.kill_everything();
                 Err(CliError::Local(format!(
-                    "{error}\n  logs: {}",
-                    logs.display()
+                    "{error}\n  logs: {}\n  to remove them: clusterctl dev down{}",
+                    cluster.plan.folder.display(),
+                    cluster.plan.folder_option()
                 )))
             }
         }
     }
 
     async fn assemble(&mut self, progress: &mut impl FnMut(&str)) -> Result<(), CliError> {
+        // `dev down` needs the record to remove what a failed start leaves.
+        self.save()?;
         if self.plan.volume.is_none() {
             progress(&format!(
                 "NFS server on {} (embedded; stores file ownership and modes itself)",

@@ -28,6 +28,8 @@ pub enum NodeError {
     DataDir { path: PathBuf, source: io::Error },
     #[error("another clusterd is using {}; stop it first", path.display())]
     Locked { path: PathBuf },
+    #[error("cannot use the data directory: {} has files that clusterd did not create and would remove; choose another directory with --data-dir", path.display())]
+    ForeignFiles { path: PathBuf },
     #[error("{} is damaged: {why}; restore it, or remove this node and join it again", path.display())]
     Identity { path: PathBuf, why: String },
     #[error(

@@ -38,6 +38,9 @@ pub fn kept_identity(data_dir: &Path) -> Result<Option<NodeId>, NodeError> {
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
+/// The directories whose contents the daemon removes as its own leftovers. They must be empty at its first start.
+const CLEANED: [&str; 3] = ["downloads", "vms", "web/uploads"];
+
 /// Locks a data directory against other `clusterd` processes, until the returned file is dropped.
 pub fn claim_folder(data_dir: &Path) -> Result<std::fs::File, NodeError> {
     claim_folder_with(data_dir, || std::thread::sleep(LOCK_RETRY))
@@ -49,7 +52,17 @@ fn claim_folder_with(data_dir: &Path, mut pause: impl FnMut()) -> Result<std::fs
         source,
     };
     std::fs::create_dir_all(data_dir).map_err(in_dir)?;
-    let lock = std::fs::File::create(data_dir.join("lock")).map_err(in_dir)?;
+    let lock = data_dir.join("lock");
+    if !lock.exists() && !identity_path(data_dir).exists() {
+        let has_files = |path: &PathBuf| path.read_dir().is_ok_and(|mut it| it.next().is_some());
+        let mut cleaned = CLEANED.iter().map(|name| data_dir.join(name));
+        if let Some(path) = cleaned.find(has_files) {
+            return Err(NodeError::ForeignFiles { path });
+        }
+    }
+    let mut options = std::fs::File::options();
+    let lock = options.append(true).create(true).open(lock);
+    let lock = lock.map_err(in_dir)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while lock.try_lock().is_err() {
         if Instant::now() >= deadline {
@@ -152,6 +165,21 @@ mod tests {
         let _lock = claim_folder_with(folder.path(), || inherited = None).unwrap();
         let second = claim_folder(folder.path());
         assert!(matches!(second, Err(NodeError::Locked { .. })));
+    }
+
+    #[test]
+    fn first_start_refuses_files_that_it_would_remove() {
+        let folder = tempfile::tempdir().unwrap();
+        let downloads = folder.path().join("downloads");
+        std::fs::create_dir(&downloads).unwrap();
+        std::fs::write(downloads.join("thesis.pdf"), "mine").unwrap();
+        let first = claim_folder(folder.path());
+        assert!(matches!(first, Err(NodeError::ForeignFiles { .. })));
+
+        std::fs::remove_file(downloads.join("thesis.pdf")).unwrap();
+        drop(claim_folder(folder.path()).unwrap());
+        std::fs::write(downloads.join("partial"), "the daemon's").unwrap();
+        claim_folder(folder.path()).unwrap();
     }
 
     #[test]

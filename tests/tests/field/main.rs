@@ -41,6 +41,7 @@ mod mail;
 mod main_job;
 mod members;
 mod migrations;
+mod named_paths;
 mod network_faults;
 mod nfs_exports;
 mod operations;

@@ -25,10 +25,10 @@ fn parse_size(text: &str) -> Result<u64, String> {
 /// Creates the file and adds it to the cluster.
 pub(super) async fn add(
     c: &Context,
-    cluster: &LocalCluster,
+    cluster: &mut LocalCluster,
     size_mib: u64,
 ) -> Result<(), CliError> {
-    let path = cluster.plan.folder.join("san.lun");
+    let path = cluster.add_entry("san.lun")?;
     std::fs::File::create(&path)?.set_len(size_mib << 20)?;
     let request = VolumeAddRequest {
         change: c.change(),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -96,8 +97,14 @@ pub(super) async fn screenshot(
     name: &str,
     file: Option<PathBuf>,
 ) -> Result<ExitCode, CliError> {
-    let picture = picture(c.connect().await?.api, name).await?;
     let file = file.unwrap_or_else(|| format!("{}.png", name.trim_start_matches("vm/")).into());
+    if holds_other_data(&file) {
+        return Err(CliError::Local(format!(
+            "cannot write {}: the file exists, and is not a PNG image; choose another name",
+            file.display()
+        )));
+    }
+    let picture = picture(c.connect().await?.api, name).await?;
     picture
         .write(&file)
         .map_err(|error| CliError::Local(format!("cannot write {}: {error}", file.display())))?;
@@ -106,6 +113,20 @@ pub(super) async fn screenshot(
         &json!({ "file": file, "width": width, "height": height }),
         format!("✔ {}, {width} × {height}", file.display()),
     )
+}
+
+/// Whether writing to the path would destroy anything but an earlier screenshot.
+fn holds_other_data(path: &Path) -> bool {
+    const PNG: [u8; 4] = *b"\x89PNG";
+    let Ok(about) = path.metadata() else {
+        return false;
+    };
+    if !about.is_file() || about.len() == 0 {
+        return about.file_type().is_block_device();
+    }
+    let mut start = [0; PNG.len()];
+    let read = std::fs::File::open(path).and_then(|file| file.read_exact_at(&mut start, 0));
+    read.is_err() || start != PNG
 }
 
 async fn picture(api: Api, name: &str) -> Result<Framebuffer, CliError> {

@@ -30,6 +30,8 @@ use storage_disk::tls::server_name;
 const YEARS: i32 = 10;
 
 const AUTHORITY: &str = "ca.pem";
+/// The authority until the set is complete. It shows that the other files are those of an interrupted generation.
+const PENDING_AUTHORITY: &str = "ca.pem.pending";
 const CERTIFICATE: &str = "server.pem";
 const KEY: &str = "server.key";
 
@@ -47,6 +49,11 @@ pub enum SelfSignedError {
         directory.display()
     )]
     OtherName { directory: PathBuf, name: String },
+    #[error(
+        "cannot generate a certificate: {} already has a {KEY} or a {CERTIFICATE}; choose another directory, or use --tls-cert and --tls-key",
+        directory.display()
+    )]
+    OtherFiles { directory: PathBuf },
     #[error("{} contains no usable certificate: {problem}; move it away", path.display())]
     Unusable { path: PathBuf, problem: String },
     #[error("cannot generate a certificate: {problem}")]
@@ -86,15 +93,22 @@ pub(crate) fn ensure(
     match directory.join(AUTHORITY).try_exists() {
         Ok(true) => check(directory, &path, names)?,
         Ok(false) => {
+            let pending = directory.join(PENDING_AUTHORITY);
+            if !pending.exists() && (path.exists() || directory.join(KEY).exists()) {
+                let directory = directory.into();
+                return Err(SelfSignedError::OtherFiles { directory });
+            }
             let made = make(names)?;
             std::fs::create_dir_all(directory).map_err(failed)?;
             for (name, text, mode) in [
+                (PENDING_AUTHORITY, &made.authority, 0o644),
                 (KEY, &made.key, 0o600),
                 (CERTIFICATE, &made.certificate, 0o644),
                 (AUTHORITY, &made.authority, 0o644),
             ] {
                 write(directory, name, text, mode).map_err(failed)?;
             }
+            std::fs::remove_file(pending).map_err(failed)?;
             tracing::info!(authority = %directory.join(AUTHORITY).display(), ?names, "generated a certificate");
         }
         Err(error) => return Err(failed(error)),
@@ -218,6 +232,10 @@ mod tests {
         let names = ["127.0.0.1".to_owned()];
         // The authority is written last. Without it, the other files are regenerated with the correct modes.
         std::fs::write(directory.path().join(KEY), "half").unwrap();
+        // Without the mark of an interrupted generation, the key is somebody else's.
+        let refused = ensure(directory.path(), &["127.0.0.1".into()]);
+        assert!(matches!(refused, Err(SelfSignedError::OtherFiles { .. })));
+        std::fs::write(directory.path().join(PENDING_AUTHORITY), "old").unwrap();
         std::fs::write(directory.path().join("server.key.part"), "half").unwrap();
         let (_, key) = ensure(directory.path(), &names).unwrap();
         assert!(
