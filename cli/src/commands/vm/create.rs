@@ -36,8 +36,8 @@ pub struct CreateArgs {
     /// Number of vCPUs. Default: 1, or 2 for Windows.
     #[arg(long, value_name = "COUNT")]
     cpu: Option<u32>,
-    /// Memory size, such as 512MiB or 4GiB; a plain number is MiB. Default: 256MiB, 1GiB with
-    /// firmware, or 4GiB for Windows.
+    /// Memory size, such as 512MiB or 4GiB; a plain number is MiB. Default: 1GiB, 4GiB for Windows,
+    /// or 256MiB with --kernel or --self-check.
     #[arg(long, value_name = "SIZE", value_parser = parse_mib)]
     memory: Option<u64>,
     /// Boot from a cloud image or an installed system, given as a cluster image, a local file or an HTTP(S) URL.
@@ -95,17 +95,15 @@ pub struct CreateArgs {
     /// The kernel command line.
     #[arg(long, requires = "kernel", default_value = "console=ttyS0")]
     cmdline: String,
-    /// Run Baton's self-checking test guest, which OVERWRITES its disks. This is the default only for a VM with blank disks and no
-    /// boot option; a VM with an existing file, an image or a device boots from that disk. Without this option, the test guest
-    /// does not start once its disk contains other data.
+    /// Run Baton's self-checking test guest, which OVERWRITES its disks, instead of booting through firmware.
     #[arg(long, conflicts_with = "kernel")]
     self_check: bool,
     /// Memory that the self-checking guest writes and verifies, in MiB. Default: half of the VM's
     /// memory, at most 64.
-    #[arg(long, conflicts_with = "kernel", value_parser = parse_mib_u32)]
+    #[arg(long, requires = "self_check", conflicts_with = "kernel", value_parser = parse_mib_u32)]
     working_set: Option<u32>,
     /// Rate at which the self-checking guest writes memory, in MiB/s.
-    #[arg(long, default_value_t = 20, value_parser = super::sizes::parse_mib_s, conflicts_with = "kernel")]
+    #[arg(long, default_value_t = 20, value_parser = super::sizes::parse_mib_s, requires = "self_check", conflicts_with = "kernel")]
     dirty_rate: u32,
     /// Priority from 0 to 1000. VMs with a higher priority are started, migrated and kept running
     /// first.
@@ -166,7 +164,7 @@ pub struct CreateArgs {
     cpu_model: String,
     /// Append the self-checking guest's flushed sequence numbers to this file on the node (for
     /// tests).
-    #[arg(long)]
+    #[arg(long, requires = "self_check", conflicts_with = "kernel")]
     witness: Option<String>,
     /// Create the VM without starting it.
     #[arg(long)]
@@ -197,7 +195,7 @@ pub(crate) fn reset_identity(spec: &mut VmSpec) {
 }
 
 /// Builds the specification, without resolving its images yet.
-fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
+fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
     let profile = Profile::of(args.pc.os.unwrap_or_default());
     let (bus, model) = profile.devices;
     let nics: Vec<NicSpec> = args.nic.iter().map(|nic| nic.to_spec(model)).collect();
@@ -210,13 +208,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
             "--self-check cannot be combined with --image, firmware or cloud-init options".into(),
         ));
     }
-    let asks_for_test_guest =
-        args.self_check || args.working_set.is_some() || args.witness.is_some();
-    let has_contents = on_device
-        || disks
-            .iter()
-            .any(|disk| disk.existing || !disk.image.is_empty());
-    let is_pc = asks_for_pc || (has_contents && args.kernel.is_none() && !asks_for_test_guest);
+    let is_pc = asks_for_pc || (args.kernel.is_none() && !args.self_check);
     let (vcpus, memory_mib) = if is_pc { profile.size } else { (1, 256) };
     let memory_mib = args.memory.unwrap_or(memory_mib);
     let boot = match (is_pc, &args.kernel) {
@@ -239,7 +231,7 @@ fn spec(args: &CreateArgs, on_device: bool) -> Result<VmSpec, CliError> {
                 .working_set
                 .unwrap_or((memory_mib / 2).clamp(1, 64) as u32),
             dirty_mib_s: args.dirty_rate,
-            overwrite_disks: asks_for_test_guest,
+            overwrite_disks: true,
         }),
     };
     let on_isolation = if args.run_until_fenced {
@@ -401,24 +393,13 @@ pub(super) fn on_end(word: &str) -> Result<OnEnd, ValueError> {
     OnEnd::of_word(word).ok_or(ValueError::Expected("restart or stop"))
 }
 
-/// Describes a new VM. A user who did not ask for the test guest learns how to get another one.
-fn created_text(name: &str, spec: &VmSpec) -> String {
-    let mut text = format!("✔ created {name} with {}", super::show::guest_kind(spec));
-    if matches!(&spec.boot, Some(Boot::SelfCheck(guest)) if !guest.overwrite_disks) {
-        text += &format!(
-            "\n  to boot an operating system instead: clusterctl vm set {name} --os linux"
-        );
-    }
-    text
-}
-
 pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     if let Some(node) = &args.on {
         require_node(&mut connection, node).await?;
     }
     let on_device = has_device(&mut connection, args).await?;
-    let mut spec = spec(args, on_device)?;
+    let mut spec = spec(args)?;
     args.san.apply(&mut spec);
     choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
     apply_qemu_options(c, &mut connection, args, &mut spec).await?;
@@ -436,7 +417,8 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     if spec.scheduling.is_some() {
         connection.require_scheduler().await?;
     }
-    let created = created_text(&args.name, &spec);
+    let guest = super::show::guest_kind(&spec);
+    let created = format!("✔ created {} with {guest}", args.name);
     let request = VmCreateRequest {
         change: c.change(),
         name: args.name.clone(),
@@ -490,10 +472,24 @@ mod tests {
             #[command(flatten)]
             args: CreateArgs,
         }
-        spec(
-            &Line::try_parse_from(line.split(' ')).expect("a line").args,
-            false,
-        )
+        let line = Line::try_parse_from(line.split(' ')).map_err(CliError::local)?;
+        spec(&line.args)
+    }
+
+    #[test]
+    fn only_its_own_option_selects_the_test_guest() {
+        for line in ["x w", "x w --disk v:20MiB", "x w --disk v:existing:w.raw"] {
+            assert!(
+                matches!(of(line).unwrap().boot, Some(Boot::Disk(_))),
+                "{line}"
+            );
+        }
+        for option in ["--working-set 1", "--dirty-rate 1", "--witness /w"] {
+            let refusal = of(&format!("x w {option}")).unwrap_err().to_string();
+            assert!(refusal.contains("--self-check"), "{refusal}");
+            let spec = of(&format!("x w {option} --self-check")).unwrap();
+            assert!(matches!(spec.boot, Some(Boot::SelfCheck(_))));
+        }
     }
 
     #[test]
