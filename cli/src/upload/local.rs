@@ -189,7 +189,8 @@ fn compressed(
     declared: Option<ImageFormat>,
 ) -> Result<Option<(Compression, File)>, OpenError> {
     // A guest can write any signature to its raw disk or fixed VHD, so such a file must also be named as compressed.
-    let is_flat = matches!(declared, Some(ImageFormat::Raw | ImageFormat::Vhd));
+    let is_flat = matches!(declared, Some(ImageFormat::Raw | ImageFormat::Vhd))
+        || (declared.is_none() && ImageFormat::Raw.is_named_by(path));
     if !path.is_file() || (is_flat && decompress::without_suffix(path) == path) {
         return Ok(None);
     }
@@ -214,8 +215,9 @@ fn open_stream(
         .take(HEAD_BYTES as u64)
         .read_to_end(&mut head)
         .map_err(failed)?;
+    let is_named_raw = ImageFormat::Raw.is_named_by(&decompress::without_suffix(path));
     let format = match signature::identify(&head, head.len() as u64) {
-        _ if declared == Some(ImageFormat::Raw) => ImageFormat::Raw,
+        _ if declared.map_or(is_named_raw, |it| it == ImageFormat::Raw) => ImageFormat::Raw,
         Ok(Signature::Image(format)) => format,
         Ok(Signature::Compressed(_) | Signature::Unknown) => ImageFormat::Raw,
         Err(defect) => return Err(OpenError::unusable(path, defect)),

@@ -191,7 +191,10 @@ pub async fn fetch(
         }
     }
     let kind = request.kind;
-    let opened = host_util::spawn_blocking(move || Downloaded::open(stored.path(), kind)).await;
+    let is_raw =
+        Url::parse(request.url).is_ok_and(|url| ImageFormat::Raw.is_named_by(url.path().as_ref()));
+    let opened =
+        host_util::spawn_blocking(move || Downloaded::open(stored.path(), kind, is_raw)).await;
     opened.map_err(|_| unusable("is damaged"))?
 }
 
@@ -231,10 +234,15 @@ fn check_space(directory: &Path, file_bytes: u64, more_bytes: u64) -> Result<(),
 }
 
 impl Downloaded {
-    fn open(path: &Path, kind: ImageKind) -> Result<Downloaded, DownloadError> {
+    /// `is_raw` means that the URL names a raw file.
+    fn open(path: &Path, kind: ImageKind, is_raw: bool) -> Result<Downloaded, DownloadError> {
         let (file, mut head) = (File::open(path)?, Vec::new());
         let length = file.metadata()?.len();
         (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
+        if is_raw && signature::qcow2_header(&head).is_some() {
+            // A guest has written that header, so it must not decide anything.
+            head.fill(0);
+        }
         // This refuses a file that refers to others, so that no file of this node is opened below.
         let examined = examine(&head, length, kind);
         let (size_bytes, _) = examined.map_err(|it| DownloadError::Unusable(it.message))?;

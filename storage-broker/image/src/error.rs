@@ -78,6 +78,12 @@ pub enum Defect {
         "refers to {0:?}, which is outside the image's directory; copy that file beside the image"
     )]
     Outside(String),
+    /// Only the file's contents, which a guest may have written, say that it consists of other files.
+    #[error(
+        "looks like a {0} image that refers to other files, but its name does not state that format; rename it to end in .{end}, or give its format with --format ({end} or raw)",
+        end = .0.name().to_lowercase()
+    )]
+    UnstatedFormat(ImageFormat),
     #[error("refers to {0:?}, which is missing; copy that file beside the image")]
     Missing(String),
     /// The backing chain is too long, or circular.

@@ -1,6 +1,7 @@
 //! The formats of disk images and of compressed files.
 
 use std::fmt;
+use std::path::Path;
 
 /// The file format of a disk image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -37,6 +38,22 @@ impl ImageFormat {
             "parallels" | "ploop" => ImageFormat::Parallels,
             _ => return None,
         })
+    }
+
+    /// Whether a file's name states this format. VMware names a raw extent `NAME-flat.vmdk`.
+    pub fn is_named_by(self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let name = name.to_ascii_lowercase();
+        let is_raw = name.ends_with(".raw") || name.ends_with("-flat.vmdk");
+        match self {
+            ImageFormat::Raw => is_raw,
+            _ if is_raw => false,
+            _ => {
+                name.rsplit_once('.')
+                    .and_then(|(_, end)| ImageFormat::from_name(end))
+                    == Some(self)
+            }
+        }
     }
 
     /// Returns the format's name for messages.

@@ -3,6 +3,9 @@
 //! This is the only place that follows a file name stored in an image. The file must be in the image's directory or
 //! below it, because a crafted image could otherwise copy any file of this host to a guest. Readers open exactly the
 //! files of the resulting [`Layout`].
+//!
+//! A guest can write any header to its raw disk. So a file that is named as raw is raw, and a stored file name is
+//! followed only if the image's own name or a declaration states its format.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -59,7 +62,7 @@ pub enum Storage {
 }
 
 impl Layout {
-    /// Checks the image at `path`. Without a `declared` format, the file's signature decides.
+    /// Checks the image at `path`. Without a `declared` format, the file's signature decides, unless it is named as raw.
     ///
     /// # Errors
     /// If the image or a file that it names is unreadable or unusable.
@@ -80,6 +83,7 @@ impl Layout {
             top: original,
             file: original,
             depth: 0,
+            unstated: None,
         };
         examine(path, declared, origin).map_err(|error| error.at(path))
     }
@@ -114,7 +118,13 @@ fn examine(
     let head = file.head(HEAD_BYTES as u64)?;
     let tail_bytes = file.bytes.min(SECTOR_BYTES);
     let footer = vhd::Footer::find(&file.read(file.bytes - tail_bytes, tail_bytes)?);
+    let declared = declared.or(Some(ImageFormat::Raw).filter(|raw| raw.is_named_by(path)));
     let format = format_of(path, (&head, footer, file.bytes), declared)?;
+    let is_stated = declared.is_some() || format.is_named_by(path);
+    let origin = Origin {
+        unstated: (!is_stated).then_some(format),
+        ..origin
+    };
     let flat = Storage::Flat {
         file: path.to_owned(),
         start: 0,
@@ -225,9 +235,9 @@ fn examine_qcow2(file: &ImageFile, origin: Origin) -> Result<(u64, Storage), Che
             .map(|name| parse(name).ok_or(unknown));
         let path = origin.resolve(name)?;
         let origin = Origin {
-            top: origin.top,
             file: &path,
             depth: origin.depth + 1,
+            ..origin
         };
         let layout = examine(&path, declared.transpose()?, origin);
         backing = Some(Box::new(layout.map_err(|error| error.at(&path))?));
@@ -295,12 +305,17 @@ struct Origin<'a> {
     file: &'a Path,
     /// The number of backing files between the two.
     depth: usize,
+    /// The format of `file`, if only its contents tell it.
+    unstated: Option<ImageFormat>,
 }
 
 impl Origin<'_> {
     /// Finds a named file. An image that was copied from another host may record a path that is no longer valid, so a file
     /// of the same name beside the image is the second choice.
     fn resolve(self, name: &[u8]) -> Result<PathBuf, CheckError> {
+        if let Some(format) = self.unstated {
+            return Err(Defect::UnstatedFormat(format).into());
+        }
         let shown = String::from_utf8_lossy(name).chars().take(256).collect();
         let (Ok(top), Ok(file)) = (self.top.canonicalize(), self.file.canonicalize()) else {
             return Err(Defect::Missing(shown).into());

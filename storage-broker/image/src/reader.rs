@@ -14,6 +14,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::error::{CheckError, ImageError};
 use crate::file::ImageFile;
+use crate::format::ImageFormat;
 use crate::holes::SparseFile;
 use crate::layout::{Layout, Storage};
 use crate::signature::{self, HEAD_BYTES};
@@ -54,7 +55,9 @@ impl DiskImage {
     /// If the file is unusable, or needs a conversion.
     pub fn open(path: &Path) -> Result<DiskImage, ImageError> {
         let head = ImageFile::open(path).and_then(|file| file.head(HEAD_BYTES as u64));
-        if let Some(format) = signature::foreign_format(&head.map_err(|error| error.at(path))?) {
+        if let Some(format) = signature::foreign_format(&head.map_err(|error| error.at(path))?)
+            && !ImageFormat::Raw.is_named_by(path)
+        {
             let path = path.to_owned();
             return Err(ImageError::Format { path, format });
         }

@@ -74,7 +74,7 @@ async fn ova_imports_completely_or_not_at_all() -> anyhow::Result<()> {
     }
     for (name, words) in [
         ("changed.ova", "c.gz: the checksum"),
-        ("prying.ova", "outside the image's directory"),
+        ("prying.ova", "refers to other files"),
     ] {
         let refused = import(name, "--no-start").await?;
         ensure!(refused.refuses_with(&[words]), "{refused:?}");

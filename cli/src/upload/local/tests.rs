@@ -280,6 +280,34 @@ fn a_declared_format_is_not_second_guessed() {
 }
 
 #[test]
+fn a_header_that_a_guest_may_have_written_opens_no_other_file() {
+    let Some(scene) = Scene::new("a_header_that_a_guest") else {
+        return;
+    };
+    scene.convert("flat.vmdk", "vmdk -o subformat=monolithicFlat");
+    scene.run(
+        "qemu-img create -q -f qcow2 -b raw -F raw data.raw; truncate -s 8M data.raw; gzip -k data.raw
+        cp data.raw data-flat.vmdk; cp data.raw data.img; cp flat.vmdk flat.img; gzip <raw >archive.raw",
+    );
+    for (name, content) in [
+        ("data.raw", "data.raw"),
+        ("data.raw.gz", "data.raw"),
+        ("data-flat.vmdk", "data.raw"),
+        ("archive.raw", "archive.raw"),
+    ] {
+        let disk = scene.read(name, None).unwrap();
+        assert!(disk == fs::read(scene.path(content)).unwrap(), "{name}");
+    }
+    for (name, format) in [
+        ("data.img", ImageFormat::Qcow2),
+        ("flat.img", ImageFormat::Vmdk),
+    ] {
+        scene.refuses(name, "its name does not state that format");
+        assert!(scene.read(name, Some(format)).unwrap() == scene.content);
+    }
+}
+
+#[test]
 fn images_of_several_files_are_read() {
     let Some(scene) = Scene::new("images_of_several_files") else {
         return;
@@ -300,9 +328,9 @@ fn images_of_several_files_are_read() {
         ("flat.vmdk", "vmdk"),
         ("split.vmdk", "vmdk"),
     ] {
-        scene.run(&format!("qemu-img create -q -f qcow2 -u -b /old-host/{base} -F {format} overlay 3M; gzip -fk overlay"));
-        scene.accepts("overlay");
-        scene.accepts("overlay.gz");
+        scene.run(&format!("qemu-img create -q -f qcow2 -u -b /old-host/{base} -F {format} overlay.qcow2 3M; gzip -fk overlay.qcow2"));
+        scene.accepts("overlay.qcow2");
+        scene.accepts("overlay.qcow2.gz");
     }
     let descriptor = "# Disk DescriptorFile\r\ncreateType=\"custom\"\r\nRDONLY 2048 VMFS \"raw\"\r\nRW 2048 ZERO\r\nRW 2048 FLAT \"C:\\VMs\\raw\" 4096\r\n";
     fs::write(scene.path("mixed.vmdk"), descriptor).unwrap();
@@ -311,7 +339,7 @@ fn images_of_several_files_are_read() {
     scene.refuses("split-s001.vmdk", "specify the descriptor");
     scene.run("truncate -s -1k flat-flat.vmdk split-s001.vmdk data; rm raw");
     scene.refuses("flat.vmdk", "flat-flat.vmdk is truncated");
-    scene.refuses("overlay", "split-s001.vmdk is truncated");
+    scene.refuses("overlay.qcow2", "split-s001.vmdk is truncated");
     scene.refuses("data.qcow2", "is truncated");
     scene.refuses("mixed.vmdk", "\"raw\", which is missing");
 }
@@ -330,9 +358,9 @@ fn an_image_cannot_name_files_outside_its_directory() {
         "-o data_file=$PWD/other",
     ] {
         scene.run(&format!(
-            "qemu-img create -q -f qcow2 {options} in/image 3M"
+            "qemu-img create -q -f qcow2 {options} in/image.qcow2 3M"
         ));
-        scene.refuses("in/image", "outside the image's directory");
+        scene.refuses("in/image.qcow2", "outside the image's directory");
     }
     let descriptor = format!(
         "# Disk DescriptorFile\nCID=1\nparentCID=ffffffff\ncreateType=\"monolithicFlat\"\nRW 2048 FLAT \"{}\" 0\n\0",
@@ -346,8 +374,8 @@ fn an_image_cannot_name_files_outside_its_directory() {
         bytes[512..][..descriptor.len()].copy_from_slice(descriptor.as_bytes());
     });
     scene.refuses("in/hollow.vmdk", "in other files");
-    scene.run("qemu-img create -q -f qcow2 -u -b b -F qcow2 a 1M; qemu-img create -q -f qcow2 -u -b a -F qcow2 b 1M");
-    scene.refuses("a", "more than 16 images");
+    scene.run("qemu-img create -q -f qcow2 -u -b b -F qcow2 a.qcow2 1M; qemu-img create -q -f qcow2 -u -b a.qcow2 -F qcow2 b 1M");
+    scene.refuses("a.qcow2", "more than 16 images");
 }
 
 #[test]
