@@ -4,8 +4,10 @@
 
 mod authorization;
 mod call;
+mod images;
 mod ports;
 mod proposals;
+mod team_tags;
 mod teams;
 mod workflows;
 
@@ -13,6 +15,7 @@ pub use authorization::{
     Bearer, CallerIdentity, Denied, Needs, TokenRefusal, authorise, authorise_new,
 };
 pub use call::Call;
+pub use images::{is_private_image, private_image_name};
 pub use ports::PortRefusal;
 pub use proposals::{
     ASKED, MemberStatus, OWN_ENTRY_BYTES_MAX, OWN_REQUEST_BYTES_MAX, ProposalDenied,

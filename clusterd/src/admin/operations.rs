@@ -8,6 +8,7 @@ mod backup_trash;
 mod backups;
 mod copies;
 mod disks;
+pub(super) mod isolation;
 mod restores;
 mod schedule_options;
 mod schedules;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState};
+use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState, VmView};
 
 use super::outcome::await_and_print;
 use super::{create, find};
@@ -34,6 +34,10 @@ pub struct CloneArgs {
     /// Give the copy no tags.
     #[arg(long, conflicts_with = "tag")]
     no_tags: bool,
+    /// Keep the copy's NICs connected, and keep all tags. Default: a copy without cloud-init data is disconnected, and has
+    /// only the tags of teams.
+    #[arg(long)]
+    connect: bool,
     #[command(flatten)]
     cloud_init: super::cloud_init::CloudInitArgs,
 }
@@ -60,6 +64,7 @@ pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
         cloud_init,
         tags: args.tag,
         no_tags: args.no_tags,
+        connect: args.connect,
     };
     let started = connection.operations.vm_clone(request).await?.into_inner();
     operations::print_warnings(&started);
@@ -116,6 +121,11 @@ async fn clone_in_steps(
             args.name
         )));
     }
+    let has_cloud_init =
+        super::devices::qemu_config(&mut spec).is_ok_and(|pc| pc.cloud_init.is_some());
+    if !(vm.disks.is_empty() || has_cloud_init || args.connect || args.no_start) {
+        require_no_nics(&vm)?;
+    }
     let disks = if vm.disks.is_empty() {
         Vec::new()
     } else {
@@ -130,6 +140,17 @@ async fn clone_in_steps(
         &disks,
     )
     .await
+}
+
+/// Refuses to start a copy beside its original on a cluster below format level 3, which cannot disconnect a NIC.
+pub(super) fn require_no_nics(original: &VmView) -> Result<(), CliError> {
+    if original.spec.as_ref().is_none_or(|it| it.nics.is_empty()) {
+        return Ok(());
+    }
+    Err(CliError::Local(format!(
+        "cannot disconnect a copy of {} before the cluster's upgrade is finalized; add --no-start, or --connect",
+        original.name
+    )))
 }
 
 /// Points the specification's disks at the uploaded files.
@@ -147,13 +168,24 @@ pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView])
     }
 }
 
-/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
+/// Like [`create_around`], and prints the VM.
 pub(crate) async fn create_with_disks(
     c: &Context,
     connection: &mut Connection,
     (name, spec, start): (&str, proto::admin::VmSpec, bool),
     disks: &[ImageView],
 ) -> Result<ExitCode, CliError> {
+    create_around(c, connection, (name, spec, start), disks).await?;
+    show_created(c, connection, name, start).await
+}
+
+/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
+pub(super) async fn create_around(
+    c: &Context,
+    connection: &mut Connection,
+    (name, spec, start): (&str, proto::admin::VmSpec, bool),
+    disks: &[ImageView],
+) -> Result<(), CliError> {
     let supported = async {
         if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
             super::checks::require_network_api(connection).await?;
@@ -174,5 +206,5 @@ pub(crate) async fn create_with_disks(
         upload::delete_disks(c, connection, disks).await;
         return Err(status.into());
     }
-    show_created(c, connection, name, start).await
+    Ok(())
 }

@@ -39,6 +39,10 @@ pub struct RestoreArgs {
     /// Replace the disks and hardware of the existing, stopped VM. It keeps its identity, and its disks go to the trash.
     #[arg(long)]
     in_place: bool,
+    /// Keep the NICs connected, and keep all tags, although the original VM still exists. Default: such a copy is
+    /// disconnected, and has only the tags of teams.
+    #[arg(long, conflicts_with = "in_place")]
+    connect: bool,
     /// The key of an encrypted backup. A backup on a volume needs none if the cluster stores its key.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -62,6 +66,7 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
         volume: args.volume.clone().unwrap_or_default(),
         start: !args.no_start,
         in_place: args.in_place,
+        connect: args.connect,
         ..VmRestoreRequest::default()
     };
     if !request.from.is_empty() {
@@ -84,6 +89,12 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::FAILURE);
     }
     if !args.in_place && !operations::are_available(&mut connection).await? {
+        if request.start
+            && !request.connect
+            && let Ok(original) = super::find(&mut connection, &manifest.vm).await
+        {
+            clone::require_no_nics(&original)?;
+        }
         return restore_in_steps(c, &mut connection, request, manifest, disks).await;
     }
     request.manifest_json = serde_json::to_string(&manifest)?;

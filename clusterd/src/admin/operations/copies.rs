@@ -11,6 +11,7 @@ use proto::admin::{
 };
 use tonic::Status;
 
+use super::isolation::isolate;
 use super::{OperationsService, spec_of};
 use crate::admin::Principal;
 use crate::admin::access::teams;
@@ -116,11 +117,20 @@ impl OperationsService {
             return Err(invalid("set either `tags` or `no_tags`"));
         }
         let tags = (request.no_tags || !request.tags.is_empty()).then_some(request.tags);
+        let (name, mut warnings) = (name(&request.name)?, Vec::new());
+        if tags.is_some() {
+            spec.tags.clear();
+        }
+        // cloud-init gives the guest its own name, addresses and host keys.
+        let is_renewed = matches!(&spec.boot, Some(Boot::Disk(boot)) if boot.cloud_init.is_some());
+        if !request.connect && !is_renewed {
+            warnings = isolate(&state, &name, &mut spec);
+        }
         spec.tags = tags.clone().unwrap_or(spec.tags);
-        let warnings = teams::confine_copy(&state, principal.who(), &mut spec);
+        warnings.extend(teams::confine_copy(&state, principal.who(), &mut spec));
         // Tags that the caller has asked for are refused rather than adapted.
         spec.tags = tags.unwrap_or(spec.tags);
-        let copy = (name(&request.name)?, spec);
+        let copy = (name, spec);
         let task = Task::Clone {
             source: source.id,
             target: self

@@ -8,6 +8,7 @@ use tonic::Status;
 use vm_backup::{BackupError, Manifest};
 
 use super::backup_access::{BackupAccess, backup_status, current_vm, had_vm, key_status};
+use super::isolation::isolate;
 use super::{OperationsService, forwarded, spec_of};
 use crate::admin::Principal;
 use crate::admin::access::teams;
@@ -57,7 +58,8 @@ impl OperationsService {
             let _ = teams::confine_copy(&state, principal.who(), &mut spec);
             (spec, warnings)
         } else {
-            self.new_spec(principal, &state, &manifest, &name).await?
+            self.new_spec(principal, &state, &manifest, &name, request.connect)
+                .await?
         };
         let target = self
             .admin
@@ -101,14 +103,17 @@ impl OperationsService {
         state: &ClusterState,
         manifest: &Manifest,
         name: &Name,
+        connect: bool,
     ) -> Result<(VmSpec, Vec<String>), Status> {
-        let (mut spec, mut warnings) = restored_spec(state, manifest, name)?;
-        if let Some(uuid) = spec.uuid.as_ref().and_then(|uuid| uuid.parse().ok())
-            && let Some(cluster) = self.admin.other_owner(state, uuid).await
-        {
+        let (mut spec, mut warnings) = restored_spec(principal, state, manifest, name)?;
+        let holder = self.holder_of_identity(state, &spec, name).await;
+        let is_renamed = name.as_str() != manifest.vm;
+        if is_renamed || holder.is_some() {
             spec::forget_identity(&mut spec);
+        }
+        if let Some(holder) = holder.as_ref().filter(|_| !is_renamed) {
             warnings.push(format!(
-                "a VM of cluster {cluster} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses"
+                "{holder} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses"
             ));
         }
         // The VM has changed teams since the backup.
@@ -117,8 +122,34 @@ impl OperationsService {
         {
             spec.tags = vm.spec.tags.iter().map(Name::to_string).collect();
         }
+        // A VM with the original's name may have replaced it under a new identity.
+        let has_successor = Name::new(&manifest.vm).is_ok_and(|it| state.vm_named(&it).is_some());
+        if !connect && (holder.is_some() || has_successor) {
+            warnings.extend(isolate(state, name, &mut spec));
+        }
         warnings.extend(teams::confine_copy(state, principal.who(), &mut spec));
         Ok((spec, warnings))
+    }
+
+    /// Names the VM, here or in a cluster that shares a volume, that has the saved UUID or one of the MAC addresses.
+    async fn holder_of_identity(
+        &self,
+        state: &ClusterState,
+        saved: &VmSpec,
+        name: &Name,
+    ) -> Option<String> {
+        let macs: Vec<_> = saved.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
+        let original = state.vms.records().find(|vm| {
+            let mut nics = vm.spec.nics.iter();
+            let has_uuid = saved.uuid == Some(vm.uuid().to_string());
+            vm.name != *name && (has_uuid || nics.any(|nic| macs.contains(&parse_mac(&nic.mac))))
+        });
+        if let Some(original) = original {
+            return Some(original.name.to_string());
+        }
+        let uuid = saved.uuid.as_ref()?.parse().ok()?;
+        let cluster = self.admin.other_owner(state, uuid).await?;
+        Some(format!("a VM of cluster {cluster}"))
     }
 }
 
@@ -212,6 +243,7 @@ fn replacing_spec(
 
 /// The saved specification, adapted to this cluster, and what had to change.
 fn restored_spec(
+    principal: &Principal,
     state: &ClusterState,
     manifest: &Manifest,
     name: &Name,
@@ -229,24 +261,10 @@ fn restored_spec(
             "{name} is restored without its LUNs and Fibre Channel adapters; once no other VM uses them, attach them with: clusterctl vm set {name} --lun WWID"
         ));
     }
-    let macs: Vec<_> = spec.nics.iter().map(|nic| parse_mac(&nic.mac)).collect();
-    let original = state.vms.records().find(|vm| {
-        let mut nics = vm.spec.nics.iter();
-        let has_uuid = spec.uuid == Some(vm.uuid().to_string());
-        vm.name != *name && (has_uuid || nics.any(|nic| macs.contains(&parse_mac(&nic.mac))))
-    });
-    if name.as_str() != manifest.vm {
-        spec::forget_identity(&mut spec);
-    } else if let Some(original) = original {
-        spec::forget_identity(&mut spec);
-        warnings.push(format!(
-            "{} has the identity saved in this backup, so {name} gets a new UUID and new MAC addresses",
-            original.name
-        ));
-    }
     if let Some(Boot::Disk(boot)) = &mut spec.boot {
         boot.cdroms.retain(|image| {
-            let exists = Name::new(image).is_ok_and(|it| state.images.contains_key(&it));
+            let exists = Name::new(image).is_ok_and(|it| state.images.contains_key(&it))
+                && state.offers_image(principal.who(), image);
             if !exists {
                 warnings.push(format!(
                     "the CD image {image} does not exist, and is ejected"

@@ -12,6 +12,7 @@ use tonic::Status;
 use super::{ReplicasService, check, planned, select, views};
 use crate::admin::Principal;
 use crate::admin::error::invalid;
+use crate::admin::operations::isolation::isolate;
 use crate::admin::service::parse_change;
 use crate::admin::vm::spec;
 use crate::remote::client;
@@ -168,18 +169,12 @@ impl ReplicasService {
         let view = crate::admin::views::vm(state, &Default::default(), &vm.at_snapshot(point));
         let mut wanted = view.spec.unwrap_or_default();
         spec::forget_identity(&mut wanted);
-        // The VM's own tags would put the clone into backup schedules and placement rules.
+        isolate(state, &name, &mut wanted);
+        // A test does not belong to the team, and must not fail on its quota.
         wanted.tags = vec![TEST_TAG.to_owned()];
-        // The built-in VMM cannot disconnect a NIC.
-        wanted.nics.retain(|_| vm.pc().is_some());
         let clone = name.to_string();
-        let mut target =
+        let target =
             (self.admin).copy_of(principal, (name, wanted), &request.volume, request.start)?;
-        target
-            .spec
-            .nics
-            .iter_mut()
-            .for_each(|nic| nic.link_down = true);
         let (vm, point, target) = (vm.id, point.id, Box::new(target));
         Ok((clone, ReplicaCommand::Test { vm, point, target }))
     }
