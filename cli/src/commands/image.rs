@@ -9,9 +9,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use proto::admin::{ImageDeleteRequest, ImageKind, ImageVerifyRequest, ImageView};
 
-pub(crate) use self::import::{
-    Expected, find_or_import, import_extracted_iso, parse_format, resolve,
-};
+pub(crate) use self::import::{BootDisk, Expected, import_extracted_iso, parse_format, resolve};
 use self::import::{Source, list, parse_kind};
 use super::volume::trash;
 use crate::Context;
@@ -23,6 +21,8 @@ use crate::upload::{self, Checksum, ImageFormat};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Upload a disk, ISO or firmware image to a volume, from a local file or a URL.
+    ///
+    /// Every team can use the image, and so read its contents.
     ///
     /// Disk images can be raw, qcow2, VMDK, VHDX, VHD, VDI, QED or Parallels files, and can be compressed with gzip, xz, zstd,
     /// bzip2 or zip. Most formats other than raw and qcow2 require qemu-img on this host. Downloading, decompressing and
@@ -46,8 +46,8 @@ Examples:
         /// otherwise disk.
         #[arg(long, value_parser = parse_kind)]
         kind: Option<ImageKind>,
-        /// The image's format: raw, qcow2, vmdk, vhdx, vhd, vdi, qed or parallels. Default: identified from the contents.
-        /// Specify raw for a raw disk that an untrusted guest has written.
+        /// The image's format: raw, qcow2, vmdk, vhdx, vhd, vdi, qed or parallels. Default: raw for FILE.raw, otherwise
+        /// identified from the contents.
         #[arg(long, value_parser = parse_format)]
         format: Option<ImageFormat>,
         /// Refuse the file unless it has this checksum before decompression: sha256:HEX, sha512:HEX or only the digits.

@@ -24,6 +24,7 @@ mod delete;
 pub(super) mod device_options;
 pub(crate) mod devices;
 pub(crate) mod disk_files;
+mod disk_uploads;
 pub(crate) mod disks;
 pub(crate) mod each;
 mod export;

@@ -53,6 +53,7 @@ fn known(state: &ClusterState, kind: &str) -> Vec<String> {
     match kind {
         "image" => (state.images.iter())
             .filter(|(name, image)| !image.is_retired(name))
+            .filter(|(name, _)| !cluster_model::access::is_private_image(name.as_str()))
             .map(|(name, _)| name.to_string())
             .collect(),
         "node" => state

@@ -88,6 +88,30 @@ impl Layout {
         examine(path, declared, origin).map_err(|error| error.at(path))
     }
 
+    /// Lists the files that hold the image's tables and data. A file may appear twice.
+    pub fn files(&self) -> Vec<&Path> {
+        let mut files = vec![self.path.as_path()];
+        match &self.storage {
+            Storage::Flat { file, .. } => files.push(file),
+            Storage::Qcow2 {
+                backing, data_file, ..
+            } => {
+                files.extend(data_file.as_deref());
+                files.extend(backing.iter().flat_map(|it| it.files()));
+            }
+            Storage::Extents(extents) => {
+                files.extend(extents.iter().filter_map(|it| match &it.storage {
+                    ExtentStorage::Flat(file, _) | ExtentStorage::Sparse(file) => {
+                        Some(file.as_path())
+                    }
+                    ExtentStorage::Zero => None,
+                }));
+            }
+            Storage::Container { .. } => {}
+        }
+        files
+    }
+
     /// Whether `qemu-img` must convert the image before it can be read.
     pub fn needs_conversion(&self) -> bool {
         match &self.storage {

@@ -172,13 +172,14 @@ async fn import_from_url(cluster: &TestCluster) -> anyhow::Result<()> {
     let stored = files(cluster, "image-os")?;
     ensure!(std::fs::read(stored.first().context("its file")?)? == content());
 
+    let images = files(cluster, "image-")?.len();
     for vm in ["first", "second"] {
         let line = format!("vm create {vm} --image {url} --checksum sha256:{digest} --no-start");
         cluster.does(&line).await?;
     }
     ensure!(
-        downloads.load(Ordering::SeqCst) == 3,
-        "the second VM did not reuse the image"
+        downloads.load(Ordering::SeqCst) == 4 && files(cluster, "image-")?.len() == images,
+        "each VM must get its own download, and no image"
     );
     Ok(())
 }

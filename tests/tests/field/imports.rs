@@ -127,10 +127,10 @@ async fn a_packaged_cd_is_stored_once_and_inserted(
         let import = format!("vm import ova {package} --name {name} --no-start");
         cluster.does(&import).await?;
         let shown = cluster.does(&format!("vm show {name}")).await?;
-        ensure!(shown.contains("cd-live-"), "{shown}");
+        ensure!(shown.contains("private-live-"), "{shown}");
     }
     let images = cluster.does("image list").await?;
-    let rows = images.lines().filter(|row| row.contains("cd-live-"));
+    let rows = images.lines().filter(|row| row.contains("private-live-"));
     ensure!(rows.count() == 1, "{images}");
     Ok(())
 }

@@ -1,9 +1,11 @@
-//! Imports a local file or a URL as an image.
+//! Opens a local file or a URL, and imports it as an image.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
+use cluster_model::access::private_image_name;
+use disk_image::Layout;
 use proto::admin::{ImageImportRequest, ImageKind, ImageListRequest, ImageView};
 
 use crate::client::{self, CliError, Connection};
@@ -34,30 +36,29 @@ struct Fetched {
 }
 
 /// Identifies the source of an earlier import.
-#[derive(Clone)]
+#[derive(Clone, Hash)]
 enum Identity {
-    File(PathBuf, u64, SystemTime),
+    /// Each file that the image consists of, with its size and the time of its last change.
+    Files(Vec<(PathBuf, u64, (i64, i64))>),
     Contents(Checksum),
 }
 
-/// Hashes no discriminant, so that a file keeps the image name that earlier releases gave it.
-impl Hash for Identity {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        match self {
-            Identity::File(path, bytes, modified) => (path, bytes, modified).hash(state),
-            Identity::Contents(checksum) => checksum.hash(state),
-        }
-    }
-}
-
 impl Identity {
-    fn of_file(path: &Path) -> std::io::Result<Identity> {
-        let about = path.metadata()?;
-        Ok(Identity::File(
-            path.canonicalize()?,
-            about.len(),
-            about.modified()?,
-        ))
+    fn of_file(path: &Path, format: Option<ImageFormat>) -> std::io::Result<Identity> {
+        let describe = |file: &Path| -> std::io::Result<_> {
+            let about = file.metadata()?;
+            // Unlike the time of modification, this one cannot be copied from another file.
+            let changed = (about.ctime(), about.ctime_nsec());
+            Ok((file.canonicalize()?, about.len(), changed))
+        };
+        let mut files = vec![describe(path)?];
+        // Opening the image reports why it has no layout.
+        if let Ok(layout) = Layout::of(path, format) {
+            for file in layout.files() {
+                files.push(describe(file)?);
+            }
+        }
+        Ok(Identity::Files(files))
     }
 
     fn mark(&self, expected: &Expected) -> u64 {
@@ -109,7 +110,8 @@ impl Source {
         }
     }
 
-    async fn fetch(&self, checksum: Option<&Checksum>) -> Result<Fetched, CliError> {
+    async fn fetch(&self, expected: &Expected) -> Result<Fetched, CliError> {
+        let checksum = expected.checksum.as_ref();
         let verify = async |path: &Path, shown: &Path| {
             let (path, expected) = (path.to_owned(), checksum.cloned());
             let found = blocking(move || Checksum::of_file(&path, expected.as_ref())).await?;
@@ -117,7 +119,7 @@ impl Source {
         };
         match self {
             Source::File(path) => {
-                let identity = Identity::of_file(path).map_err(|error| {
+                let identity = Identity::of_file(path, expected.format).map_err(|error| {
                     CliError::Local(format!(
                         "cannot read the disk image {}: {error}",
                         path.display()
@@ -146,6 +148,17 @@ impl Source {
     }
 }
 
+impl Fetched {
+    async fn open(self, expected: &Expected) -> Result<LocalImage, CliError> {
+        let (path, shown, format) = (self.path, self.shown.clone(), expected.format);
+        let local = blocking(move || LocalImage::open_named(&path, &shown, format)).await??;
+        drop(self.download);
+        let checked = local.is(expected.kind);
+        checked.map_err(|why| CliError::Local(format!("{} {why}", self.shown.display())))?;
+        Ok(local)
+    }
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, CliError> {
@@ -171,7 +184,7 @@ pub(super) async fn import(
         // A download can take long, so an unreachable cluster or an ambiguous volume is reported first.
         volume_or_default(&mut c.connect().await?, volume).await?;
     }
-    let fetched = source.fetch(expected.checksum.as_ref()).await?;
+    let fetched = source.fetch(expected).await?;
     store(c, fetched, name, expected, volume).await
 }
 
@@ -192,18 +205,8 @@ async fn store(
     expected: &Expected,
     volume: Option<&str>,
 ) -> Result<ImageView, CliError> {
-    let Fetched {
-        path,
-        shown,
-        identity,
-        download,
-    } = fetched;
-    let (kind, format, label) = (expected.kind, expected.format, shown.clone());
-    let local = blocking(move || LocalImage::open_named(&path, &label, format)).await??;
-    drop(download);
-    local
-        .is(kind)
-        .map_err(|why| CliError::Local(format!("{} {why}", shown.display())))?;
+    let (kind, identity) = (expected.kind, fetched.identity.clone());
+    let local = fetched.open(expected).await?;
     if kind == ImageKind::Disk {
         local.warnings(true).into_iter().for_each(client::warn);
     }
@@ -233,75 +236,83 @@ async fn store(
     image.ok_or_else(|| CliError::Local(format!("image {name} was deleted meanwhile")))
 }
 
-/// Finds the cluster's image of that name. A file or URL is imported to `volume`, unless it was imported before.
+/// The meaning of an argument that names an image, a file or a URL.
+enum Named {
+    Image(ImageView),
+    Source(Source),
+}
+
+async fn look_up(connection: &mut Connection, text: &str) -> Result<Named, CliError> {
+    let known = list(connection).await?;
+    if let Some(image) = known.into_iter().find(|image| image.name == text) {
+        return Ok(Named::Image(image));
+    }
+    let source = Source::of(Path::new(text))?;
+    if let Source::File(path) = &source {
+        path.metadata().map_err(|error| {
+            CliError::Local(format!(
+                "`{text}` is neither an image (clusterctl image list) nor a file: {error}"
+            ))
+        })?;
+    }
+    Ok(Named::Source(source))
+}
+
+/// The contents of a new VM's first disk.
+pub(crate) enum BootDisk {
+    Image(ImageView),
+    /// A file or a download, and the volume for its copy.
+    File(Box<LocalImage>, String),
+}
+
+impl BootDisk {
+    /// Finds the cluster's image of that name, or opens the file or URL without importing it.
+    pub(crate) async fn of(
+        connection: &mut Connection,
+        text: &str,
+        expected: &Expected,
+        volume: Option<&str>,
+    ) -> Result<BootDisk, CliError> {
+        match look_up(connection, text).await? {
+            Named::Image(_) if expected.format.is_some() || expected.checksum.is_some() => {
+                Err(CliError::Local(format!(
+                    "--format and --checksum apply to a file or URL, but `{text}` is an image of the cluster; omit them"
+                )))
+            }
+            Named::Image(image) => Ok(BootDisk::Image(image)),
+            Named::Source(source) => {
+                let volume = volume_or_default(connection, volume).await?;
+                let local = source.fetch(expected).await?.open(expected).await?;
+                Ok(BootDisk::File(Box::new(local), volume))
+            }
+        }
+    }
+}
+
+/// Finds the cluster's CD or firmware image of that name. A file or URL is stored on `volume` as a private image.
 pub(crate) async fn resolve(
     c: &Context,
     connection: &mut Connection,
     (text, kind): (&str, ImageKind),
     volume: Option<&str>,
 ) -> Result<ImageView, CliError> {
+    let source = match look_up(connection, text).await? {
+        Named::Image(image) => return Ok(image),
+        Named::Source(source) => source,
+    };
     let expected = Expected {
         kind,
         format: None,
         checksum: None,
     };
-    find_or_import(c, connection, text, &expected, volume).await
+    if let Source::Url(_) = source {
+        volume_or_default(connection, volume).await?;
+    }
+    let fetched = source.fetch(&expected).await?;
+    store_privately(c, connection, (fetched, &source.name()), &expected, volume).await
 }
 
-/// Like [`resolve`], with a format or a checksum for the file.
-pub(crate) async fn find_or_import(
-    c: &Context,
-    connection: &mut Connection,
-    text: &str,
-    expected: &Expected,
-    volume: Option<&str>,
-) -> Result<ImageView, CliError> {
-    let known = list(connection).await?;
-    let named = |name: &str| known.iter().find(|image| image.name == name).cloned();
-    if let Some(image) = named(text) {
-        if expected.format.is_some() || expected.checksum.is_some() {
-            return Err(CliError::Local(format!(
-                "--format and --checksum apply to a file or URL, but `{text}` is an image of the cluster; omit them"
-            )));
-        }
-        return Ok(image);
-    }
-    let source = Source::of(Path::new(text))?;
-    // Another version of a file with the same name is another image.
-    let name_for = |identity: &Identity| {
-        let stem = source.name();
-        format!("{stem:.40}-{:08x}", identity.mark(expected) as u32)
-    };
-    match &source {
-        Source::File(path) => {
-            path.metadata().map_err(|error| {
-                CliError::Local(format!(
-                    "`{text}` is neither an image (clusterctl image list) nor a file: {error}"
-                ))
-            })?;
-        }
-        Source::Url(_) => {
-            let identity = expected.checksum.clone().map(Identity::Contents);
-            if let Some(image) = identity
-                .and_then(|it| named(&name_for(&it)))
-                .filter(is_complete)
-            {
-                return Ok(image);
-            }
-            volume_or_default(connection, volume).await?;
-        }
-    }
-    let fetched = source.fetch(expected.checksum.as_ref()).await?;
-    let (name, shown) = (name_for(&fetched.identity), fetched.shown.clone());
-    if let Some(image) = named(&name).filter(is_complete) {
-        return Ok(image);
-    }
-    let image = store(c, fetched, name, expected, volume).await?;
-    eprintln!("imported {} as image {}", shown.display(), image.name);
-    Ok(image)
-}
-
-/// Imports a temporary copy of the ISO file `original`, unless a file of that name and contents was imported before.
+/// Stores a temporary copy of the ISO file `original` as a private image.
 pub(crate) async fn import_extracted_iso(
     c: &Context,
     connection: &mut Connection,
@@ -314,26 +325,36 @@ pub(crate) async fn import_extracted_iso(
         format: Some(ImageFormat::Raw),
         checksum: None,
     };
-    let file = path.to_owned();
-    let checksum = blocking(move || Checksum::of_file(&file, None)).await?;
-    let checksum = checksum.map_err(|error| CliError::Local(format!("{original} {error}")))?;
-    let identity = Identity::Contents(checksum);
+    let mut fetched = Source::File(path.to_owned()).fetch(&expected).await?;
+    fetched.shown = original.into();
     let stem = upload::name_of(Path::new(original));
-    let name = format!("cd-{stem:.36}-{:016x}", identity.mark(&expected));
-    let known = list(connection).await?;
-    if let Some(image) = known
-        .into_iter()
-        .find(|it| it.name == name && is_complete(it) && it.fault.is_empty())
-    {
+    store_privately(c, connection, (fetched, &stem), &expected, Some(volume)).await
+}
+
+/// Stores a file as an image that teams cannot use, unless a file of that name and contents was stored before.
+async fn store_privately(
+    c: &Context,
+    connection: &mut Connection,
+    (mut fetched, stem): (Fetched, &str),
+    expected: &Expected,
+    volume: Option<&str>,
+) -> Result<ImageView, CliError> {
+    let shown = fetched.shown.display().to_string();
+    // Opening reports a directory or a device, which may have no end.
+    if matches!(fetched.identity, Identity::Files(_)) && fetched.path.is_file() {
+        let path = fetched.path.clone();
+        let checksum = blocking(move || Checksum::of_file(&path, None)).await?;
+        let checksum = checksum.map_err(|error| CliError::Local(format!("{shown} {error}")))?;
+        fetched.identity = Identity::Contents(checksum);
+    }
+    let name = private_image_name(stem, fetched.identity.mark(expected));
+    let is_usable = |it: &ImageView| it.name == name && is_complete(it) && it.fault.is_empty();
+    if let Some(image) = list(connection).await?.into_iter().find(is_usable) {
         return Ok(image);
     }
-    let fetched = Fetched {
-        path: path.to_owned(),
-        shown: original.into(),
-        identity,
-        download: None,
-    };
-    store(c, fetched, name, &expected, Some(volume)).await
+    let image = store(c, fetched, name, expected, volume).await?;
+    eprintln!("stored {shown} as the private image {}", image.name);
+    Ok(image)
 }
 
 /// An interrupted import has no checksum yet, and is resumed instead of used.

@@ -12,15 +12,17 @@ use proto::admin::{
 use super::cloud_init::CloudInitArgs;
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, random_mac};
 use super::disk_files;
+use super::disk_uploads::NewVm;
 use super::outcome::await_start;
 use super::query::require_node;
 use super::scheduling::SchedulingArgs;
 use super::sizes::{parse_mib, parse_mib_u32};
 use crate::Context;
 use crate::client::{CliError, Connection};
-use crate::commands::{image, volume};
+use crate::commands::image::{self, BootDisk};
+use crate::commands::volume;
 use crate::output::{self, Format};
-use crate::upload::{Checksum, ImageFormat};
+use crate::upload::{Checksum, ImageFormat, LocalImage};
 use crate::value_error::ValueError;
 
 /// `vm create`.
@@ -42,18 +44,18 @@ pub struct CreateArgs {
     memory: Option<u64>,
     /// Boot from a cloud image or an installed system, given as a cluster image, a local file or an HTTP(S) URL.
     ///
-    /// The VM starts at once, and its first disk is filled in the background. Without --disk, that disk has the image's size.
+    /// A file or URL is copied into the VM's first disk, and no other VM can use it; to share it, use `image import`. With a
+    /// cluster image, the VM starts at once, and the disk is filled in the background. Without --disk, the disk has the image's size.
     #[arg(long, value_name = "IMAGE|FILE|URL")]
     image: Option<String>,
     /// Keep sharing the image, so that the disk stores only its own changes. The image then cannot be deleted until
     /// `vm unlink` or the VM's deletion. Applies to every disk that is created from an image.
     #[arg(long)]
     linked: bool,
-    /// The format of the file or URL in --image, as for `image import`. Default: identified from the contents.
+    /// The format of the file or URL in --image, as for `image import`.
     #[arg(long, requires = "image", value_parser = image::parse_format)]
     format: Option<ImageFormat>,
-    /// The checksum of the file or URL in --image: sha256:HEX or sha512:HEX. With it, a URL that was imported before is not
-    /// downloaded again.
+    /// The checksum of the file or URL in --image: sha256:HEX or sha512:HEX.
     #[arg(long, requires = "image")]
     checksum: Option<Checksum>,
     /// Add a disk: `VOLUME:SIZE` (such as vol-a:40GiB), `VOLUME:SIZE:IMAGE`, `VOLUME:existing:FILE`
@@ -327,20 +329,20 @@ async fn choose_firmware(
     Ok(())
 }
 
-/// Applies the hardware options of a QEMU guest, and resolves or imports its images.
+/// Applies the hardware options of a QEMU guest, and resolves its images. Returns the file for its first disk, if any.
 async fn apply_qemu_options(
     c: &Context,
     connection: &mut Connection,
     args: &CreateArgs,
     spec: &mut VmSpec,
-) -> Result<(), CliError> {
+) -> Result<Option<LocalImage>, CliError> {
     let volume = spec.disks.first().map(|disk| disk.volume.clone());
     let Ok(pc) = devices::qemu_config(spec) else {
-        return Ok(());
+        return Ok(None);
     };
     args.pc.apply(c, connection, pc, volume.as_deref()).await?;
     let ((bus, _), Some(text)) = (Profile::of(pc.os()).devices, &args.image) else {
-        return Ok(());
+        return Ok(None);
     };
     if spec
         .disks
@@ -356,20 +358,37 @@ async fn apply_qemu_options(
         format: args.format,
         checksum: args.checksum.clone(),
     };
-    let image = image::find_or_import(c, connection, text, &expected, volume.as_deref()).await?;
+    let contents = BootDisk::of(connection, text, &expected, volume.as_deref()).await?;
+    let (volume, size_bytes) = match &contents {
+        BootDisk::Image(image) => (image.volume.clone(), image.size_bytes),
+        BootDisk::File(local, volume) => (volume.clone(), local.disk_bytes()),
+    };
     if spec.disks.is_empty() {
         spec.disks.push(DiskSpec {
-            volume: image.volume,
+            volume,
             bus: bus.into(),
             ..DiskSpec::default()
         });
     }
     let first = &mut spec.disks[0];
-    first.image = image.name;
     if first.size_bytes == 0 {
-        first.size_bytes = image.size_bytes;
+        first.size_bytes = size_bytes;
     }
-    Ok(())
+    match contents {
+        BootDisk::Image(image) => {
+            first.image = image.name;
+            Ok(None)
+        }
+        BootDisk::File(..) if args.linked => Err(CliError::Local(
+            "--linked needs an image of the cluster, not a file; publish the file first: clusterctl image import".into(),
+        )),
+        BootDisk::File(..) if first.size_bytes < size_bytes => Err(CliError::Local(format!(
+            "the disk in --image has {}, more than the {} in --disk; use a larger disk",
+            output::bytes(size_bytes),
+            output::bytes(first.size_bytes)
+        ))),
+        BootDisk::File(local, _) => Ok(Some(local.grow_to(first.size_bytes))),
+    }
 }
 
 pub(super) fn transport(word: &str) -> Result<Transport, ValueError> {
@@ -402,14 +421,15 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     let mut spec = spec(args)?;
     args.san.apply(&mut spec);
     choose_firmware(c, &mut connection, args, on_device, &mut spec).await?;
-    apply_qemu_options(c, &mut connection, args, &mut spec).await?;
+    let file = apply_qemu_options(c, &mut connection, args, &mut spec).await?;
     if args.linked {
         super::image_disks::link(&mut spec)?;
     }
     if !args.no_nic {
         super::ssh::add_default_nic(&mut connection, &mut spec).await;
     }
-    let access_warning = super::ssh::access_warning(&args.name, &spec, args.no_nic);
+    let has_image = file.is_some() || spec.disks.first().is_some_and(|it| !it.image.is_empty());
+    let access_warning = super::ssh::access_warning(&args.name, &spec, has_image, args.no_nic);
     if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
         super::checks::require_network_api(&mut connection).await?;
     }
@@ -419,15 +439,28 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     }
     let guest = super::show::guest_kind(&spec);
     let created = format!("✔ created {} with {guest}", args.name);
-    let request = VmCreateRequest {
-        change: c.change(),
-        name: args.name.clone(),
-        spec: Some(spec),
-        // Only a separate start can name a node.
-        start: !args.no_start && args.on.is_none(),
+    // Only a separate start can name a node.
+    let start = !args.no_start && args.on.is_none();
+    let vm = if let Some(file) = file {
+        let new = NewVm {
+            name: &args.name,
+            spec,
+            start,
+            files: vec![(0, file)],
+            has_device: on_device,
+        };
+        new.create(c, &mut connection, c.change()).await?;
+        super::find(&mut connection, &args.name).await?
+    } else {
+        let request = VmCreateRequest {
+            change: c.change(),
+            name: args.name.clone(),
+            spec: Some(spec),
+            start,
+        };
+        let reply = connection.api.vm_create(request).await?.into_inner();
+        reply.vm.unwrap_or_default()
     };
-    let reply = connection.api.vm_create(request).await?.into_inner();
-    let vm = reply.vm.unwrap_or_default();
     for warning in &vm.warnings {
         eprintln!("warning: {}", user_text::escape::line(warning));
     }

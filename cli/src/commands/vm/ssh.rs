@@ -196,10 +196,14 @@ pub(super) async fn add_default_nic(connection: &mut Connection, spec: &mut VmSp
 }
 
 /// Warns about a new VM that nobody may be able to log in to, or that cannot boot as requested.
-pub(super) fn access_warning(name: &str, spec: &VmSpec, wants_no_nic: bool) -> Option<String> {
+pub(super) fn access_warning(
+    name: &str,
+    spec: &VmSpec,
+    has_image: bool,
+    wants_no_nic: bool,
+) -> Option<String> {
     let (pc, lacks_nic) = (pc(spec)?, spec.nics.is_empty());
     let user_data = pc.cloud_init.as_ref().map_or("", |it| &it.user_data);
-    let has_image = spec.disks.first().is_some_and(|it| !it.image.is_empty());
     let add_nic = format!("to add one: clusterctl vm set {name} --add-nic NETWORK");
     if lacks_nic && matches!(pc.network_boot(), "first" | "last") {
         Some(format!(
@@ -235,7 +239,8 @@ mod tests {
         ] {
             let spec =
                 json!({"boot": {"disk": boot}, "disks": [{"image": "debian"}], "nics": nics});
-            let warning = access_warning("web", &serde_json::from_value(spec).unwrap(), false);
+            let warning =
+                access_warning("web", &serde_json::from_value(spec).unwrap(), true, false);
             assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
             let (warning, expected) = (warning.unwrap_or_default(), expected.unwrap_or_default());
             assert!(warning.contains(expected), "{warning}");

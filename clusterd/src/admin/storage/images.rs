@@ -88,7 +88,7 @@ pub(in crate::admin) fn by(
 impl AdminService {
     pub(in crate::admin) async fn image_list(
         &self,
-        _: &Principal,
+        principal: &Principal,
         _: ImageListRequest,
     ) -> Result<ImageListReply, Status> {
         let state = self.cluster_state()?;
@@ -96,6 +96,7 @@ impl AdminService {
         Ok(ImageListReply {
             images: images
                 .filter(|(name, image)| !image.is_retired(name))
+                .filter(|(name, _)| state.offers_image(principal.who(), name.as_str()))
                 .map(|(name, image)| view(&state, name, image))
                 .collect(),
         })

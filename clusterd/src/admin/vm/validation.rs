@@ -17,7 +17,7 @@ use proto::cloud_init::{password, ssh_keys, user_data};
 use tonic::{Code, Status};
 
 use super::{printable, san, spec};
-use crate::admin::error::{invalid, rejected, status};
+use crate::admin::error::{invalid, not_found, rejected, status};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named};
 
@@ -50,6 +50,21 @@ fn check_new(written: &wire::VmSpec, stored_user_data: &str) -> Result<(), Statu
     spec::generate_cloud_init(&mut written)?;
     let (spec, disks) = spec::parse(written)?;
     printable::check(&spec, &disks, None)
+}
+
+/// Refuses another VM's CD or firmware, as if that image did not exist.
+fn check_private_images(
+    state: &ClusterState,
+    principal: &Principal,
+    (spec, disks): (&VmSpec, &[DiskSpec]),
+) -> Result<(), Status> {
+    let inserted = spec.boot.pc().into_iter().flat_map(|pc| pc.images());
+    let copied = disks.iter().filter_map(DiskSpec::image);
+    let mut images = inserted.map(|name| name.as_str()).chain(copied);
+    match images.find(|name| !state.offers_image(principal.who(), name)) {
+        Some(name) => Err(not_found(state, "image", name)),
+        None => Ok(()),
+    }
 }
 
 /// Refuses SSH keys, password hashes and user data that a guest could not use, unless the VM's `stored` user data already has them.
@@ -177,6 +192,7 @@ impl AdminService {
             ),
             new.chain(images.clone()),
         )?;
+        check_private_images(&self.state(), principal, (spec, disks))?;
         self.fits_some_node(self.state().new_footprint_mib(spec))?;
         check_nat(&self.state(), spec, before)?;
         match images.find(|path| !std::path::Path::new(path).is_file()) {
