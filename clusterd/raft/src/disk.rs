@@ -1,14 +1,16 @@
 //! The log's storage trait, and its implementation on sled behind a journal.
 //!
-//! sled's `flush()` ends in `sync_file_range`, which survives a process crash but not a power failure. A commit is
-//! therefore made durable in the [journal](super::journal), with one write and one `fdatasync`. The journal's contents
-//! move to sled when the log is idle. Before the journal is reused, sled is flushed and its data file is synced through
-//! a second descriptor. Values stay under 64 KiB because sled stores larger ones in separate files that are never
-//! synced. Snapshots are plain files (see [`super::snapshot`]).
+//! sled survives a process crash but not a power failure. A commit is therefore made durable in the
+//! [journal](super::journal), with one write and one `fdatasync`. The journal's contents move to sled when the log is
+//! idle. Before the journal is reused, a checkpoint saves a durable copy of all of sled's files (see [`directories`]).
+//! Snapshots are plain files (see [`super::snapshot`]).
 //!
 //! The journal is preallocated, so a full disk affects only sled. Entries then stay in the journal and in memory.
 
 mod change;
+mod directories;
+#[cfg(test)]
+mod power_failures;
 pub(super) mod table;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,9 +22,10 @@ use super::files::{Files, OsFiles};
 use super::journal::{JOURNAL_BYTES, Journal, RECORD_BYTES_MAX};
 pub(super) use change::{Change, Key};
 use change::{decode, encode, encoded_bytes};
+use directories::Directories;
 use table::{SledTable, Table};
 
-/// The largest value that sled may be given, bytes.
+/// The largest entry, bytes. Every release enforces this limit, so a follower would reject a larger entry.
 pub(super) const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// Proves that this directory once held a log: without it a lost log would look like a new node.
 const MARKER: &str = "raft-store";
@@ -159,7 +162,9 @@ impl<F: Files, T: Table> JournaledDisk<F, T> {
         let data_path = table_dir.join(table::DATA);
         let exists = |path: &Path| files.exists(path).map_err(failed);
         let marked = exists(&marker)?;
-        match (marked, exists(&data_path)? && exists(&journal_path)?) {
+        let replaced_data_path = Directories::of(&table_dir).old.join(table::DATA);
+        let has_table = exists(&data_path)? || exists(&replaced_data_path)?;
+        match (marked, has_table && exists(&journal_path)?) {
             (true, false) => {
                 return Err(StoreError::Lost {
                     dir: dir.to_owned(),

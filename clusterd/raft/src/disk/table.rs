@@ -1,14 +1,13 @@
 //! The table behind the journal: entries by index, and a few metadata values by name.
 //!
-//! The store assumes only this of sled:
+//! The store assumes only this of the table:
 //!
 //! - After [`Table::flush`], everything written survives any crash.
 //! - After a power failure, each key written since then may independently be present or absent.
 //! - A table that has lost more than that either rolls back as a whole or fails to open.
 //!
-//! The first point relies on the `sync_data` after sled's own flush. The second is weaker than sled's own guarantee
-//! (its log ends at the first incomplete record), so nothing depends on the order in which it writes pages. The third
-//! is why the journal is checked against the table's generation.
+//! sled alone provides none of this after a power failure, so it works on a [copy](super::directories) that a flush
+//! makes durable. The third point is why the journal is checked against the table's generation.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -19,19 +18,19 @@ use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::fstatvfs;
 
-use crate::files::{Files, OsFiles};
+pub(in super::super) use super::directories::DATA;
+use super::directories::Directories;
 
 /// sled's page cache, bytes: the tail of the log is in our own memory.
 const CACHE_BYTES: u64 = 16 << 20;
 /// The longest wait for the lock of a table that has just been closed.
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLOCK_POLL: Duration = Duration::from_millis(10);
-/// The free space that writing to the table requires: several times the entries of a typical journal.
+/// The free space that writing to the table requires, besides that for a copy of the data file: several times the
+/// entries of a typical journal.
 const SPACE_BYTES_MIN: u64 = 16 << 20;
 /// ext4 reports up to this much as free, but denies it even to root.
 const UNUSABLE_BYTES_MAX: u64 = 16 << 20;
-/// sled's data file, in its directory.
-pub(in super::super) const DATA: &str = "db";
 
 /// Entries by index and metadata by name, with the durability described above.
 pub(in super::super) trait Table: Send + 'static {
@@ -56,16 +55,20 @@ pub(in super::super) struct SledTable {
     log: sled::Tree,
     meta: sled::Tree,
     db: sled::Db,
-    /// sled's data file, opened a second time for `fdatasync`.
+    /// sled's data file, opened a second time to measure it and its file system.
     data: File,
+    directories: Directories,
 }
 
 impl SledTable {
     /// Opens or creates the table in `dir`.
     pub(super) fn open(dir: &Path) -> io::Result<SledTable> {
-        wait_until_unlocked(&dir.join(DATA));
+        let directories = Directories::of(dir);
+        let data = directories.working.join(DATA);
+        wait_until_unlocked(&data)?;
+        directories.restore()?;
         let db = sled::Config::new()
-            .path(dir)
+            .path(&directories.working)
             .cache_capacity(CACHE_BYTES)
             // We flush; a timer's flush would only add latency at random.
             .flush_every_ms(None)
@@ -75,21 +78,26 @@ impl SledTable {
             log: db.open_tree("log").map_err(to_io)?,
             meta: db.open_tree("meta").map_err(to_io)?,
             db,
-            data: OsFiles.open(&dir.join(DATA))?,
+            data: File::open(data)?,
+            directories,
         })
     }
 }
 
 /// Waits for sled's file lock, which can outlast a closed table: in sled's background threads, or in a child process
-/// between its fork and exec. sled does not wait, and reports every other problem itself.
-fn wait_until_unlocked(data: &Path) {
-    let Ok(file) = File::open(data) else { return };
+/// between its fork and exec.
+fn wait_until_unlocked(data: &Path) -> io::Result<()> {
+    let Ok(file) = File::open(data) else {
+        return Ok(());
+    };
     let deadline = Instant::now() + UNLOCK_TIMEOUT;
-    while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline {
+    while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        if Instant::now() >= deadline {
+            return Err(io::Error::other("another process is using it"));
+        }
         std::thread::sleep(UNLOCK_POLL);
     }
-    // Closing the file would leave the lock to such a child.
-    let _ = file.unlock();
+    Ok(())
 }
 
 impl Table for SledTable {
@@ -144,7 +152,7 @@ impl Table for SledTable {
 
     fn flush(&mut self) -> io::Result<()> {
         self.db.flush().map_err(to_io)?;
-        self.data.sync_data()
+        self.directories.save()
     }
 
     fn has_space(&self) -> bool {
@@ -153,9 +161,10 @@ impl Table for SledTable {
             return true;
         };
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        bytes(disk.blocks_available()) >= SPACE_BYTES_MIN
+        let needed = SPACE_BYTES_MIN + self.data.metadata().map_or(0, |data| data.len());
+        bytes(disk.blocks_available()) >= needed
             || (nix::unistd::geteuid().is_root()
-                && bytes(disk.blocks_free()) >= SPACE_BYTES_MIN + UNUSABLE_BYTES_MAX)
+                && bytes(disk.blocks_free()) >= needed + UNUSABLE_BYTES_MAX)
     }
 }
 
