@@ -1,11 +1,11 @@
-//! `storage-broker export`: serves a disk to NBD clients under its fencing token.
+//! `storage-broker export`: serves a disk read-only to NBD clients, under its fencing token.
 //!
 //! ```text
-//!  check the disk's token ─► open ─► serve clients ─┬─ stop requested ─► drain
-//!                                                   └─ token rejected ─► exit with an error
+//!  check the disk's token ─► open ─► serve clients ─┬─ stop requested ─► exit
+//!                                                   └─ token changed ─► exit with an error
 //! ```
-//! Clients wait while the storage server is unresponsive. Fencing depends only on the token, so it does not exclude a VM that runs
-//! under the same one.
+//! Clients wait while the storage server is unresponsive. Only the cluster knows a disk's snapshots and backups, which a
+//! write would corrupt, so writing needs `clusterctl vm export`.
 
 mod listener;
 
@@ -17,12 +17,11 @@ use std::time::Duration;
 use cluster_model::VolumeKind;
 use cluster_model::ids::Token;
 use cluster_model::replicated::state::split_map_path;
-use cluster_model::storage::file_names::is_snapshot_file_of;
 use nbd::Export;
 use nfs_server::ServerTlsError;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{
-    CALL_TIMEOUT, Disk, DiskSpec, DiskState, DrainError, Drained, OpenError, RekeyReason, open_disk,
+    CALL_TIMEOUT, Disk, DiskSpec, DiskState, OpenError, RekeyReason, open_disk,
 };
 use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::DiskPath;
@@ -36,9 +35,6 @@ pub const STRANGER_UID: u32 = 65_533;
 
 /// The token must be polled, because an idle export sends no requests and a directory rejects none.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The time allowed for flushing the clients' writes at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command-line options of `storage-broker export`.
 #[derive(Clone, Debug, clap::Args)]
@@ -59,8 +55,8 @@ pub struct ExportArgs {
     /// Certificate authority that signs the storage server's certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Reject all writes
-    #[arg(long)]
+    /// Ignored: an export is always read-only
+    #[arg(long, hide = true)]
     pub read_only: bool,
     /// Listen on this Unix socket; only its owner can connect
     #[arg(long, value_name = "PATH", required_unless_present = "listen")]
@@ -110,11 +106,7 @@ pub enum ExportError {
         present: Token,
         given: Token,
     },
-    #[error(
-        "cannot export disk `{path}` for writing: that would corrupt its snapshots and incremental backups (`{file}`); use --read-only or `clusterctl vm export`, or delete the VM's snapshots and trackers first. If the cluster is lost for good, remove the disk's .snap files"
-    )]
-    HasSnapshots { path: DiskPath, file: String },
-    /// The server rejects the token, or may have lost writes that were sent under it.
+    /// The server rejects the token.
     #[error(
         "disk `{path}` no longer accepts fencing token {token}: {reason}; find its owner with `clusterctl volume files \
          VOLUME`, and export it again with its current token"
@@ -127,9 +119,6 @@ pub enum ExportError {
     /// The file system lost data (`dir:` only).
     #[error("disk `{path}` has failed: {reason}")]
     Failed { path: DiskPath, reason: String },
-    /// Writes from clients may be lost.
-    #[error("cannot flush all writes to disk `{path}`: {source}")]
-    Drain { path: DiskPath, source: DrainError },
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -155,17 +144,11 @@ pub async fn export(
     };
     let url = user_text::volume::url(&args.volume);
     let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
-    if volume.url.kind().has_lun_server() && !args.read_only {
-        return Err(offline::read_only(&volume.url).into());
-    }
     let offline = OfflineVolume::open(volume).await?;
     let volume = offline.volume.clone();
     let owner = TokenCheck::new(&offline, &args)?;
     owner.check_token().await?;
     owner.check_complete().await?;
-    if !args.read_only {
-        owner.check_no_snapshots().await?;
-    }
     let spec = DiskSpec {
         relay: volume.relay,
         arrives: false,
@@ -183,20 +166,13 @@ pub async fn export(
     let exports = [Export {
         name: args.disk.to_string(),
         disk: disk.clone(),
-        read_only: args.read_only,
+        read_only: true,
     }];
     tokio::select! {
-        () = listener.serve(exports.into()) => {}
-        () = stop => {}
-        error = refused(&*disk, &args) => return Err(error),
-        error = owner.changed() => return Err(error),
-    }
-    match disk.drain(DRAIN_TIMEOUT).await {
-        Ok(Drained) => Ok(()),
-        Err(source) => Err(ExportError::Drain {
-            path: args.disk,
-            source,
-        }),
+        () = listener.serve(exports.into()) => Ok(()),
+        () = stop => Ok(()),
+        error = refused(&*disk, &args) => Err(error),
+        error = owner.changed() => Err(error),
     }
 }
 
@@ -261,20 +237,6 @@ impl TokenCheck {
                 given: self.token,
             }),
             _ => Ok(()),
-        }
-    }
-
-    async fn check_no_snapshots(&self) -> Result<(), ExportError> {
-        let Some(volume) = &self.volume else {
-            return Ok(());
-        };
-        let mut files = self.store.list(volume).await?.into_iter();
-        match files.find(|(file, _)| is_snapshot_file_of(file, self.path.as_str())) {
-            Some((file, _)) => Err(ExportError::HasSnapshots {
-                path: self.path.clone(),
-                file,
-            }),
-            None => Ok(()),
         }
     }
 

@@ -56,12 +56,6 @@ pub(crate) fn failed(
     }
 }
 
-pub(crate) fn read_only(url: &VolumeUrl) -> VolumeError {
-    let advice =
-        "only the cluster can write to a LUN; add --read-only, or use: clusterctl vm export";
-    failed(url, "export a disk for writing", &advice)
-}
-
 /// Opens a labeled LUN for reading, and runs `work` on it.
 async fn with_lun<T: Send + 'static>(
     url: &LunUrl,

@@ -24,52 +24,24 @@ fn image(path: &Path) {
     file.write_all_at(b"end", IMAGE_BYTES - 3).unwrap();
 }
 
-/// Copies an image in with `qemu-img` and out with `nbdcopy`, and the other way round, and changes it in between.
-async fn copy_in_and_out(exporter: &Exporter, directory: &Path) {
-    let (from, to) = (directory.join("from.raw"), directory.join("to.raw"));
-    let (from, to) = (from.to_str().unwrap(), to.to_str().unwrap());
-    let uri = exporter.uri.as_str();
-    image(from.as_ref());
-
+/// Copies the test image out with `qemu-img` and `nbdcopy`, and fails to change it.
+async fn copy_out(exporter: &Exporter, original: &Path) {
+    let directory = tempfile::tempdir().unwrap();
+    let copy = directory.path().join("copy.raw");
+    let (uri, to) = (exporter.uri.as_str(), copy.to_str().unwrap());
     let info = succeed("qemu-img", &["info", "--output=json", uri]).await;
     let info: Value = serde_json::from_str(&info).unwrap();
     assert_eq!(info["virtual-size"], IMAGE_BYTES);
-    let raw = ["-f", "raw", "-O", "raw"];
-    succeed(
-        "qemu-img",
-        &[&["convert", "-n"][..], &raw, &[from, uri]].concat(),
-    )
-    .await;
-    succeed(
-        "qemu-img",
-        &["compare", "-f", "raw", "-F", "raw", from, uri],
-    )
-    .await;
+
+    // A write would bypass the disk's snapshots, which may have no files yet.
+    let write = run("qemu-io", &["-f", "raw", "-c", "write 0 4k", uri]).await;
+    assert!(write.is_err(), "{write:?}");
+
+    let expected = std::fs::read(original).unwrap();
     succeed("nbdcopy", &[uri, to]).await;
-    assert!(std::fs::read(from).unwrap() == std::fs::read(to).unwrap());
-
-    let commands = [
-        "write -P 7 1M 3M",
-        "write -f -P 9 5000000 1234",
-        "write -z 2M 64k",
-        "write -z -u 3M 64k",
-        "discard 12M 1M",
-        "flush",
-        "read -P 7 1M 1M",
-        "read -P 0 2M 64k",
-        "read -P 7 2162688 4k",
-        "read -P 0 3M 64k",
-        "read -P 9 5000000 1234",
-    ];
-    let mut arguments = vec!["-f", "raw"];
-    arguments.extend(commands.iter().flat_map(|command| ["-c", command]));
-    arguments.push(uri);
-    let said = succeed("qemu-io", &arguments).await;
-    assert!(!said.contains("failed"), "{said}");
-
-    succeed("nbdcopy", &["--flush", from, uri]).await;
-    succeed("qemu-img", &[&["convert"][..], &raw, &[uri, to]].concat()).await;
-    assert!(std::fs::read(from).unwrap() == std::fs::read(to).unwrap());
+    assert!(std::fs::read(to).unwrap() == expected);
+    succeed("qemu-img", &["convert", "-f", "raw", "-O", "raw", uri, to]).await;
+    assert!(std::fs::read(to).unwrap() == expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,11 +50,11 @@ async fn nbd_tools_copy_a_directory_disk() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let disk = std::fs::File::create(directory.path().join("d.raw")).unwrap();
-    disk.set_len(IMAGE_BYTES).unwrap();
+    let disk = directory.path().join("d.raw");
+    image(&disk);
     let volume = format!("dir:{}", directory.path().display());
     let exporter = Exporter::start(&volume, "d.raw", 1, &[]).await;
-    copy_in_and_out(&exporter, directory.path()).await;
+    copy_out(&exporter, &disk).await;
 
     let info = succeed("nbdinfo", &["--json", &exporter.uri]).await;
     let info: Value = serde_json::from_str(&info).unwrap();
@@ -97,7 +69,7 @@ async fn nbd_tools_copy_a_directory_disk() {
         .iter()
         .filter(|part| part["type"] == 3);
     let zeroes: u64 = holes.map(|part| part["length"].as_u64().unwrap()).sum();
-    assert!(zeroes >= 10 * MIB, "the holes went along: {map}");
+    assert!(zeroes >= 10 * MIB, "the holes are reported: {map}");
     let map = succeed(
         "qemu-img",
         &["map", "--output=json", "-f", "raw", &exporter.uri],
@@ -117,32 +89,25 @@ async fn nbd_tools_copy_a_fenced_disk() {
     }
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", IMAGE_BYTES, 3).await;
-    let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
-    let directory = tempfile::tempdir().unwrap();
-    copy_in_and_out(&exporter, directory.path()).await;
-    exporter.stop().await.unwrap();
-    let kept = std::fs::read(storage.root.path().join("vms/d.raw")).unwrap();
-    assert!(kept == std::fs::read(directory.path().join("from.raw")).unwrap());
-
-    let looking = Exporter::start(&storage.url, "vms/d.raw", 3, &["--read-only"]).await;
-    let write = run("qemu-io", &["-f", "raw", "-c", "write 0 4k", &looking.uri]).await;
-    assert!(write.is_err(), "{write:?}");
-    succeed(
-        "qemu-io",
-        &["-r", "-f", "raw", "-c", "read 0 4k", &looking.uri],
-    )
-    .await;
+    let disk = storage.root.path().join("vms/d.raw");
+    image(&disk);
+    for options in [&[][..], &["--read-only"]] {
+        let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, options).await;
+        copy_out(&exporter, &disk).await;
+        exporter.stop().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_ends_when_the_token_changes() {
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", MIB, 3).await;
+    std::fs::write(storage.root.path().join("vms/d.raw"), [1; MIB as usize]).unwrap();
     let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
     let disk = exporter.connect().await;
-    disk.write(0, vec![1; 4096].into()).await.unwrap();
+    disk.read(0, 4096).await.unwrap();
     storage.claim("vms/d.raw", 4).await;
-    let refused = disk.write(0, vec![2; 4096].into()).await;
+    let refused = disk.read(0, 4096).await;
     assert!(
         matches!(refused, Err(nbd::NbdError::Lost { .. })),
         "{refused:?}"
@@ -186,10 +151,9 @@ async fn idle_directory_export_detects_a_claim() {
 async fn clients_wait_during_a_storage_outage() {
     let mut storage = Storage::start().await;
     storage.create("vms/d.raw", MIB, 3).await;
+    std::fs::write(storage.root.path().join("vms/d.raw"), [1; MIB as usize]).unwrap();
     let exporter = Exporter::start(&storage.url, "vms/d.raw", 3, &[]).await;
     let disk = exporter.connect().await;
-    disk.write(0, vec![1; 4096].into()).await.unwrap();
-    disk.flush().await.unwrap();
     storage.go_away().await;
     let mut read = std::pin::pin!(disk.read(0, 4096));
     let early = tokio::time::timeout(Duration::from_millis(200), &mut read).await;
@@ -316,31 +280,4 @@ async fn qcow2_import_follows_only_safe_backing_files() {
     let small = storage.create_from("e.raw", MIB, base.as_ref()).await;
     assert!(small.unwrap_err().contains("use a larger disk"));
     assert!(!storage.root.path().join("e.raw").exists());
-}
-
-/// The trackers of a VM that was backed up while stopped have no files yet, so they do not prevent an export.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_through_an_export_makes_trackers_stale() {
-    if without("a_write_through_an_export_makes_trackers_stale") {
-        return;
-    }
-    let mut storage = Storage::start().await;
-    storage.create("d.raw", MIB, 3).await;
-    let mut daemon = crate::common::Daemon::start().await;
-    for (command, stale) in [
-        ("flush", vec![]),
-        ("read 0 4k", vec![]),
-        ("write 0 4k", vec![7_u64]),
-    ] {
-        let exporter = Exporter::start(&storage.url, "d.raw", 3, &[]).await;
-        succeed("qemu-io", &["-f", "raw", "-c", command, &exporter.uri]).await;
-        exporter.stop().await.unwrap();
-        let request = proto::broker::CheckTrackersRequest {
-            file: Some(crate::common::file(&storage.url, "d.raw")),
-            trackers: vec![7],
-            idle_token: 3,
-        };
-        let reply = daemon.client.check_trackers(request).await.unwrap();
-        assert_eq!(reply.into_inner().stale, stale, "{command}");
-    }
 }
