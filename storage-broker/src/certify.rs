@@ -47,10 +47,12 @@ pub struct Certificate {
     pub report: String,
     /// Whether the server answered throughout. If not, the result must not downgrade a known volume.
     pub is_whole: bool,
+    /// Why VMs cannot open their disks on this volume.
+    pub obstacle: Option<String>,
 }
 
 /// The test uses the highest tokens, which no VM will ever reach.
-const OLD: Token = Token(Token::LIMIT - 3);
+pub(crate) const OLD: Token = Token(Token::LIMIT - 3);
 const NEW: Token = Token(Token::LIMIT - 2);
 
 /// The number of swaps when a volume is added, which keeps the user waiting for a second or two. So few can miss a
@@ -73,6 +75,7 @@ pub fn certify_directory() -> Certificate {
         settle_ms: SETTLE_MS_MIN,
         report: "a directory does not enforce fencing tokens: VMs fail over automatically only if every host that mounts it has a watchdog (clusterd --watchdog)".into(),
         is_whole: true,
+        obstacle: None,
     }
 }
 
@@ -91,6 +94,7 @@ pub fn certify_device(is_unique: bool) -> Certificate {
         settle_ms: SETTLE_MS_MIN,
         report,
         is_whole: true,
+        obstacle: None,
     }
 }
 
@@ -130,7 +134,16 @@ pub async fn certify(
         ok: true,
         report: String::new(),
     };
-    let ended = trial.run().await;
+    let mut obstacle = None;
+    let ended = match trial.open(&name).await {
+        Ok(()) => trial.run().await,
+        Err(error) => {
+            obstacle = is_denial(&error).then(|| format!(
+                "VMs could not open their disks ({error}), because each node uses its own user ID; let all users search the exported directory: chmod o+x"
+            ));
+            Err(error)
+        }
+    };
     let is_whole = ended.is_ok();
     let lag = match ended {
         Ok(lag) => lag,
@@ -167,6 +180,7 @@ pub async fn certify(
     }
     Ok(Certificate {
         is_whole,
+        obstacle,
         ..certificate(trial.ok, lag, trial.report)
     })
 }
@@ -191,7 +205,15 @@ fn certificate(ok: bool, lag: Duration, mut report: String) -> Certificate {
         settle_ms,
         report,
         is_whole: true,
+        obstacle: None,
     }
+}
+
+fn is_denial(error: &NfsError) -> bool {
+    matches!(
+        error.status(),
+        Some(Status::NFS3ERR_ACCES | Status::NFS3ERR_PERM)
+    )
 }
 
 struct FenceTest<'a> {
@@ -250,14 +272,18 @@ impl FenceTest<'_> {
             Err(NfsError::Status { status, .. }) => status.to_string(),
             Err(_) => return result,
         };
-        let refused = result
-            .as_ref()
-            .err()
-            .and_then(NfsError::status)
-            .is_some_and(|status| matches!(status, Status::NFS3ERR_ACCES | Status::NFS3ERR_PERM));
+        let refused = result.as_ref().is_err_and(is_denial);
         let good = if done { result.is_ok() } else { refused };
         self.note(good, &format!("{what}: {answer}"));
         Ok(())
+    }
+
+    /// Finds the file as a monitor does, under the holder's identity.
+    async fn open(&mut self, name: &str) -> Result<(), NfsError> {
+        let (client, holder) = (self.holder_side, self.holder(OLD));
+        self.file = client.lookup(holder, client.root(), name).await?;
+        client.getattr(holder, &self.file).await?;
+        client.fsinfo(holder).await.map(drop)
     }
 
     /// Runs the permission checks and then the flood. Returns the longest delay of an old WRITE.
@@ -302,10 +328,6 @@ impl FenceTest<'_> {
         for (who, credential) in [
             ("the current holder", self.holder(NEW)),
             ("a former holder", self.holder(OLD)),
-            (
-                "root (export with root_squash)",
-                Credential { uid: 0, gid: 0 },
-            ),
         ] {
             let result = self.set(credential, group).await;
             self.expect(false, &format!("{who} cannot change the group"), result)?;
@@ -334,6 +356,10 @@ impl FenceTest<'_> {
                 self.flood_rounds
             ),
         );
+        // No process of Baton acts as root, so this weakens the export's security, but not the fence.
+        if self.set(Credential { uid: 0, gid: 0 }, mode).await.is_ok() {
+            self.report += "WARNING: root on any admitted host can take over all files of the export; turn root_squash on\n";
+        }
         Ok(lag)
     }
 

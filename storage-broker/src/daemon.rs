@@ -4,6 +4,7 @@
 //! request can be repeated.
 
 mod disks;
+mod risks;
 mod service;
 mod volumes;
 

@@ -6,6 +6,7 @@
 //! | `lease` | Binds the broker's writes to the node lease |
 //! | `opener` | Opens files for a single call |
 //! | `certify` | Tests whether a server enforces fencing |
+//! | `flush_test` | Tests whether storage stores flushed data |
 //! | `sessions` | Serves an SMB share or RBD pool |
 //! | `relay` | Forwards storage connections for nodes that cannot reach a server |
 //! | `luns` | Attaches the LUNs, shares and pools that `clusterd` lists |
@@ -33,6 +34,7 @@ mod copies;
 pub mod daemon;
 pub mod export;
 mod files;
+mod flush_test;
 #[doc(hidden)]
 pub mod fuzzing;
 mod heartbeats;

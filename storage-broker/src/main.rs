@@ -81,6 +81,10 @@ async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     };
     let store = Store::new(Dialer::default());
     let url = user_text::volume::url(&args.url);
+    let url = match url.parse() {
+        Ok(storage_disk::volume::VolumeAddress::Session(url)) => url.with_defaults().to_string(),
+        _ => url,
+    };
     let volume = VolumeRef::parse(&url, &authority, "unknown", STRANGER_UID)?;
     let offline = OfflineVolume::open_with(volume, &args.credentials).await?;
     anyhow::ensure!(

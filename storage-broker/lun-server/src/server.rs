@@ -156,6 +156,11 @@ impl LunServer {
         self.shared.ready(timeout).await.map(drop)
     }
 
+    /// Waits like [`LunServer::ready`], and returns the device. The caller may write only to its scratch area.
+    pub async fn array(&self, timeout: Duration) -> Result<Arc<dyn crate::Array>, Failure> {
+        Ok(self.shared.ready(timeout).await?.gate.array.clone())
+    }
+
     /// Checks the reservation. With `may_evict`, a host that holds no disk also has another one evict it, and then tries
     /// to write. Only that test can give a LUN its fence back.
     pub async fn certify(&self, may_evict: bool) -> Result<Certificate, Failure> {

@@ -102,6 +102,11 @@ pub trait Session: Send + Sync {
         true
     }
 
+    /// Whether the session is known to be encrypted.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
     /// Restarts any timeout after which this host would give the session up.
     fn keep_waiting(&self) {}
 
@@ -197,6 +202,11 @@ pub trait File: Send + Sync {
 pub trait Draft: Send + Sync {
     /// Calls may overlap.
     async fn write(&self, offset: u64, data: Bytes) -> Result<()>;
+
+    /// Makes the completed writes durable, on storage that [needs that](File::needs_flush).
+    async fn flush(&self) -> Result<()> {
+        Ok(())
+    }
 
     /// Durably gives the file its size and name, in one step as far as any reader can tell. A disk is unlocked afterwards.
     /// Only a private file may `replace` another.

@@ -95,6 +95,10 @@ impl Draft for SmbDraft {
         self.handle.write(offset, data).await
     }
 
+    async fn flush(&self) -> Result<()> {
+        self.handle.flush().await
+    }
+
     async fn publish(self: Box<Self>, name: &str, size_bytes: u64, replace: bool) -> Result<()> {
         let path = self.handle.tree.path(name)?;
         let is_private = self.kind == NewFile::Private;

@@ -65,8 +65,8 @@ pub struct SmbConfig {
     pub share: String,
     /// The volume's directory in the share, separated by `/`. It may be empty.
     pub directory: String,
-    /// Whether to encrypt even if the server does not ask for it.
-    pub encrypts: bool,
+    /// Whether to encrypt even if the server does not ask for it. `None` encrypts if the server can.
+    pub encrypts: Option<bool>,
     /// The `HOST[:PORT]` of each Kerberos server. If there is none, they are looked up.
     pub kdcs: Vec<String>,
     /// The local address of all connections.

@@ -1,7 +1,6 @@
 //! Finds the limitations of a share, for `volume add` and `volume check`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use session_store::{NewFile, Result};
 use smb2::msg::query_info::QueryInfoResponse;
@@ -9,7 +8,7 @@ use smb2::pack::ReadCursor;
 
 use crate::compound::Step;
 use crate::draft::SmbDraft;
-use crate::handle::{Handle, visit};
+use crate::handle::visit;
 use crate::layout;
 use crate::link::decode;
 use crate::request::{self, Mode};
@@ -17,22 +16,9 @@ use crate::tree::Tree;
 
 /// The size of the file on which the operations are tried.
 const PROBE_BYTES: u64 = 4 << 20;
-/// Storing that file in less time would take over 8 GB/s.
-const STORE_TIME_MIN: Duration = Duration::from_micros(500);
-/// Enough that one delayed reply does not decide the verdict.
-const FLUSH_ROUNDS: usize = 3;
 
-const IGNORES_FLUSHES: &str = "seems to ignore flushes, so a power failure of the server could lose data that guests have committed; \
-    turn `strict sync` on (Synology: \"Synchronize data to drive immediately upon SMB client request\"), unless the server \
-    writes through or has a protected cache";
 const IS_NTFS: &str = "is on NTFS, which limits the fragments of a sparse file, so a disk can stop accepting writes after about 90 GiB \
     of scattered data; use ReFS, or raise the limit by formatting with `-AllocationUnitSize 64KB -UseLargeFRS`";
-
-/// The durations of a flush of new data, and of another one that has nothing to store.
-struct FlushTimes {
-    dirty: Duration,
-    clean: Duration,
-}
 
 /// Tries the share on a draft, and returns a line for each limitation.
 pub(crate) async fn warnings(tree: &Arc<Tree>) -> Result<Vec<String>> {
@@ -52,13 +38,11 @@ async fn examine(draft: &SmbDraft) -> Result<Vec<String>> {
     let is_on_ntfs = file_system.header.status.is_success()
         && decode::<QueryInfoResponse>(&file_system)
             .is_ok_and(|it| is_ntfs(&it.output_buffer).unwrap_or(false));
-    let flushes = time_flushes(file).await?;
     let limitations = [
         (
             is_guest(&file.tree).await,
             "is guest-only: it stores files as the guest account, so others can probably change the disks; turn `guest only` off",
         ),
-        (ignores_flushes(&flushes), IGNORES_FLUSHES),
         (draft.is_sparse && is_on_ntfs, IS_NTFS),
         (
             !draft.is_sparse,
@@ -76,34 +60,6 @@ async fn examine(draft: &SmbDraft) -> Result<Vec<String>> {
     let found = limitations.iter().filter(|(applies, _)| *applies);
     let warnings = found.map(|(_, text)| format!("WARNING: the share {text}"));
     Ok(warnings.collect())
-}
-
-async fn time_flushes(file: &Handle) -> Result<Vec<FlushTimes>> {
-    let mut rounds = Vec::new();
-    for _ in 0..FLUSH_ROUNDS {
-        // The server can neither compress nor deduplicate random data.
-        let mut data = vec![0u8; PROBE_BYTES as usize];
-        rand::fill(data.as_mut_slice());
-        file.write(0, data.into()).await?;
-        rounds.push(FlushTimes {
-            dirty: time_flush(file).await?,
-            clean: time_flush(file).await?,
-        });
-    }
-    Ok(rounds)
-}
-
-async fn time_flush(file: &Handle) -> Result<Duration> {
-    let began = Instant::now();
-    file.flush().await?;
-    Ok(began.elapsed())
-}
-
-/// SMB cannot report whether a flush does anything. Load only adds time, so this compares the fastest of each kind.
-fn ignores_flushes(rounds: &[FlushTimes]) -> bool {
-    let dirty = rounds.iter().map(|it| it.dirty).min();
-    let clean = rounds.iter().map(|it| it.clean + STORE_TIME_MIN).min();
-    dirty < clean
 }
 
 /// Reads FileFsAttributeInformation (MS-FSCC 2.5.1). Samba calls every file system NTFS, but reports fewer features.
@@ -134,22 +90,6 @@ async fn is_guest(tree: &Arc<Tree>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_flush_that_data_does_not_slow_down_seems_ignored() {
-        let verdict = |rounds_us: [(u64, u64); 2]| {
-            ignores_flushes(&rounds_us.map(|(dirty, clean)| FlushTimes {
-                dirty: Duration::from_micros(dirty),
-                clean: Duration::from_micros(clean),
-            }))
-        };
-        assert!(verdict([(210, 200), (190, 220)]), "nearby");
-        assert!(verdict([(20_300, 20_000), (20_200, 20_100)]), "distant");
-        assert!(verdict([(90_000, 200), (250, 200)]), "one delay");
-        assert!(!verdict([(1_500, 200), (1_400, 220)]), "fast drive");
-        assert!(!verdict([(22_000, 20_000), (23_000, 20_100)]), "distant");
-        assert!(!verdict([(5_000, 90_000), (5_000, 200)]), "one delay");
-    }
 
     #[test]
     fn ntfs_is_told_from_servers_that_borrow_its_name() {

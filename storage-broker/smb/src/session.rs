@@ -91,6 +91,10 @@ impl Session for SmbSession {
         self.tree.is_writable
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.tree.link.connection.should_encrypt()
+    }
+
     fn keep_waiting(&self) {
         self.tree.link.keep_waiting();
     }

@@ -75,7 +75,7 @@ pub(crate) async fn sign_in(
         turn.finish(&signed_in.as_ref().map(drop).map_err(Clone::clone));
     }
     let signed_in = signed_in?;
-    if config.encrypts {
+    if config.encrypts.unwrap_or(signed_in.params.cipher.is_some()) {
         signed_in.encrypt()?;
     }
     Ok(signed_in)
@@ -95,7 +95,7 @@ impl SignedIn {
         let mut connection = self.link.connection.clone();
         let Some(cipher) = self.params.cipher else {
             return Err(StoreError::Invalid(format!(
-                "{} offers no encryption; enable it on the server, or do not require encryption",
+                "{} offers no encryption; enable it on the server, or append `?encrypt=off` to the address to send the disks' data unencrypted",
                 self.link.server
             )));
         };

@@ -77,6 +77,14 @@ impl Broker for BrokerService {
         reply.await.map(Response::new)
     }
 
+    async fn test_risks(
+        &self,
+        request: Request<wire::TestRisksRequest>,
+    ) -> Result<Response<wire::VolumeRisks>, Status> {
+        let reply = super::risks::test(&self.store, &self.luns, request.into_inner());
+        reply.await.map(Response::new)
+    }
+
     async fn adopt_volume(
         &self,
         request: Request<wire::AdoptVolumeRequest>,

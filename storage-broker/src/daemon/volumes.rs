@@ -149,6 +149,9 @@ async fn adopt_directly(
         Adopted::Directory => certify_directory(),
         Adopted::Device { is_unique } => certify_device(is_unique),
     };
+    if let Some(obstacle) = certificate.obstacle {
+        return Err(Status::failed_precondition(obstacle));
+    }
     if swaps > 0 && !certificate.is_whole {
         return Err(Status::unavailable(certificate.report));
     }

@@ -98,6 +98,28 @@ impl Luns {
         probe
     }
 
+    /// Returns the device of a LUN, after checking that it has this volume's label.
+    pub(crate) async fn labeled_array(
+        &self,
+        url: LunUrl,
+        (cluster, uuid): (&str, &str),
+    ) -> Result<Arc<dyn Array>, Status> {
+        if let Some(server) = self.servers.get(&url.to_string()) {
+            return server.array(FORMAT_TIMEOUT).await.map_err(refused);
+        }
+        let format = format(&url, cluster, uuid)?;
+        let lock = self.directory.join("adoption.lock");
+        let usage = Use::Write { lock };
+        let device = HostDevice { url, usage };
+        let array = blocking(move || {
+            let array = attach(&device)?;
+            let label = lun_layout::Lun::identify(&*array)?;
+            Ok((format == Format::Layout(label)).then_some(array))
+        });
+        let array = array.await.map_err(refused)?;
+        array.ok_or_else(|| refused("the LUN has another volume's label"))
+    }
+
     /// Tests a LUN's fence. Without `swaps` the LUN is new to the cluster, and gets a label unless it has one. With more
     /// than one, the test may evict this host.
     pub(crate) async fn adopt(

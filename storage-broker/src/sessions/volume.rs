@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::pool::{Purpose, identity};
 use super::{SessionServer, certify};
+use crate::flush_test;
 
 /// The broker's callers ask for many more, but each takeover costs two sign-ins, and on Ceph a blocklist entry.
 const SWAPS_PER_TAKEOVER: u32 = 20;
@@ -90,6 +91,18 @@ impl SessionServer {
                 ..Default::default()
             },
         }
+    }
+
+    pub(crate) async fn test_risks(&self, tests_flushes: bool) -> Result<wire::VolumeRisks> {
+        // Ceph acknowledges only durable writes, so a pool has no flush to test.
+        let SessionUrl::Smb(url) = &self.url else {
+            return Ok(wire::VolumeRisks::default());
+        };
+        let session = self.shared.pool.sign_in(false).await?.session;
+        Ok(wire::VolumeRisks {
+            ignores_flushes: tests_flushes && flush_test::of_share(&*session).await?,
+            lacks_encryption: url.encrypts.is_none() && !session.is_encrypted(),
+        })
     }
 
     /// Gives the volume an identity unless it has one, and tests its fence.

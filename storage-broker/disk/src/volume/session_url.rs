@@ -18,7 +18,7 @@ pub enum SessionUrl {
     Rbd(RbdUrl),
 }
 
-/// A parsed `smb://SERVER[:PORT]/SHARE[/DIRECTORY][?encrypt=require][&kdc=HOST,…]` address.
+/// A parsed `smb://SERVER[:PORT]/SHARE[/DIRECTORY][?encrypt=require|off][&kdc=HOST,…]` address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct SmbUrl {
@@ -27,7 +27,9 @@ pub struct SmbUrl {
     pub share: String,
     /// Separated by `/`; empty for the root of the share.
     pub directory: String,
-    pub encrypts: bool,
+    /// `None` encrypts if the server can. Only earlier releases record such an address, because a user's address gets
+    /// [a default](SessionUrl::with_defaults).
+    pub encrypts: Option<bool>,
     pub kdcs: Vec<String>,
 }
 
@@ -38,6 +40,16 @@ pub struct RbdUrl {
     pub pool: String,
     pub namespace: String,
     pub monitors: Vec<String>,
+}
+
+impl SessionUrl {
+    /// Completes an address that a user has entered: a share requires encryption, unless the address turns it off.
+    pub fn with_defaults(mut self) -> SessionUrl {
+        if let SessionUrl::Smb(url) = &mut self {
+            url.encrypts.get_or_insert(true);
+        }
+        self
+    }
 }
 
 /// Returns `None` for an address of another kind.
@@ -70,14 +82,19 @@ fn parse_smb<'t>(
         port: port.unwrap_or(SMB_PORT),
         share: (*share).to_owned(),
         directory: directory.join("/"),
-        encrypts: false,
+        encrypts: None,
         kdcs: Vec::new(),
     };
     for option in options {
         match option.split_once('=') {
-            Some(("encrypt", "require")) => url.encrypts = true,
+            Some(("encrypt", "require")) => url.encrypts = Some(true),
+            Some(("encrypt", "off")) => url.encrypts = Some(false),
             Some(("kdc", hosts)) => url.kdcs.extend(parse_hosts(hosts)?),
-            _ => return Err(UrlProblem::SessionOption("encrypt=require and kdc=HOST")),
+            _ => {
+                return Err(UrlProblem::SessionOption(
+                    "encrypt=require|off and kdc=HOST",
+                ));
+            }
         }
     }
     Ok(url)
@@ -178,7 +195,10 @@ impl fmt::Display for SessionUrl {
                     write!(f, ":{}", url.port)?;
                 }
                 write!(f, "/{}", utf8_percent_encode(&url.share, ESCAPED))?;
-                let encrypt = url.encrypts.then(|| "encrypt=require".to_owned());
+                let encrypt = url
+                    .encrypts
+                    .map(|is_on| if is_on { "require" } else { "off" });
+                let encrypt = encrypt.map(|value| format!("encrypt={value}"));
                 (&url.directory, [encrypt, list("kdc", &url.kdcs)])
             }
             SessionUrl::Rbd(url) => {
@@ -208,6 +228,7 @@ mod tests {
                 "smb://[::1]:1445/vms$?kdc=a&kdc=b:88&encrypt=require",
                 "smb://[::1]:1445/vms$?encrypt=require&kdc=a,b:88",
             ),
+            ("smb://nas/vms/?encrypt=off", "smb://nas/vms?encrypt=off"),
             ("rbd:vms", "rbd:vms"),
             ("rbd:vms?mon=v2:a:3300/0", "rbd:vms?mon=a:3300"),
             (

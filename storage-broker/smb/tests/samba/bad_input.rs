@@ -143,7 +143,7 @@ fn old_protocols_are_refused() {
 fn encryption_is_never_silently_dropped() {
     with_samba(&["server smb encrypt = off"], async |samba| {
         let config = SmbConfig {
-            encrypts: true,
+            encrypts: Some(true),
             ..config(samba)
         };
         assert_fails!(connect_with(config).await, Invalid, "encryption");

@@ -29,10 +29,7 @@ fn a_disk_is_a_sparse_raw_file() {
         let session = connect_with(config).await.unwrap();
         assert!(session.space().await.unwrap().free_bytes > 0);
         assert_eq!(session.list_disks().await.unwrap(), []);
-        let mut lines = session.describe().await.unwrap();
-        // That verdict depends on the host's drive.
-        lines.retain(|it| !it.contains("seems to ignore flushes"));
-        let lines = lines.join("\n");
+        let lines = session.describe().await.unwrap().join("\n");
         assert!(
             lines.contains("3.1.1") && !lines.contains("WARN"),
             "{lines}"
@@ -201,7 +198,7 @@ fn only_abandoned_drafts_are_deleted() {
 fn check_transfer(lines: &[&str], encrypts: bool, described: &str) {
     with_samba(lines, async |samba| {
         let config = SmbConfig {
-            encrypts,
+            encrypts: Some(encrypts),
             ..config(samba)
         };
         let session = connect_with(config).await.unwrap();
@@ -224,6 +221,22 @@ fn either_side_can_require_encryption() {
     check_transfer(&["[vms]", required], false, "encrypted with");
     let strong = "server smb3 encryption algorithms = AES-256-GCM";
     check_transfer(&[required, strong], false, "AES-256-GCM");
+}
+
+#[test]
+fn a_share_of_an_earlier_release_is_encrypted_if_its_server_can() {
+    let off = "server smb encrypt = off";
+    for (lines, expected) in [(&[][..], true), (&["[vms]", off], true), (&[off], false)] {
+        with_samba(lines, async |samba| {
+            let config = SmbConfig {
+                encrypts: None,
+                ..config(samba)
+            };
+            let session = connect_with(config).await.unwrap();
+            assert_eq!(session.is_encrypted(), expected);
+            new_locked(&*session, DISK).await.flush().await.unwrap();
+        });
+    }
 }
 
 #[test]

@@ -30,7 +30,7 @@ fn an_eviction_ends_the_holder_and_nobody_else() {
         let next_door = new_locked(&*neighbor, "other.raw").await;
         check_takeover(&*connect(samba).await, &*new, DISK).await;
         let encrypted = SmbConfig {
-            encrypts: true,
+            encrypts: Some(true),
             ..config(samba)
         };
         let encrypted = connect_with(encrypted).await.unwrap();

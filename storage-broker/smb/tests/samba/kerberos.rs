@@ -29,7 +29,7 @@ fn keytab_config(domain: &Domain) -> SmbConfig {
         port: 445,
         share: "vms".into(),
         directory: String::new(),
-        encrypts: false,
+        encrypts: Some(false),
         kdcs: Vec::new(),
         source: None,
         user: String::new(),
@@ -47,7 +47,7 @@ fn password_config(domain: &Domain, user: &str, password: &str) -> SmbConfig {
 
 async fn a_keytab_and_a_password_can_take_over(domain: &Domain) {
     let encrypted = SmbConfig {
-        encrypts: true,
+        encrypts: Some(true),
         kdcs: vec!["127.0.0.1:89".into(), Domain::HOST.into()],
         ..keytab_config(domain)
     };

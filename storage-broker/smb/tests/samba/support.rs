@@ -50,7 +50,7 @@ pub fn config(samba: &Samba) -> SmbConfig {
         port: samba.port(),
         share: "vms".into(),
         directory: String::new(),
-        encrypts: false,
+        encrypts: Some(false),
         kdcs: Vec::new(),
         source: None,
         user: USER.into(),

@@ -145,7 +145,7 @@ async fn embedded_server_passes_certification() {
 }
 
 #[tokio::test]
-async fn unsquashed_root_fails_certification() {
+async fn unsquashed_root_keeps_the_fence_with_a_warning() {
     let root = tempfile::tempdir().unwrap();
     let any = "127.0.0.1:0".parse().unwrap();
     let config = Config {
@@ -155,14 +155,8 @@ async fn unsquashed_root_fails_certification() {
     let server = start(config).await.unwrap();
     let mut daemon = Daemon::start().await;
     let adopted = daemon.adopt(&url(&server)).await.unwrap();
-    assert_eq!(adopted.fence_class, "none");
-    assert!(
-        adopted
-            .report
-            .contains("FAIL root (export with root_squash)"),
-        "{}",
-        adopted.report
-    );
+    assert_eq!(adopted.fence_class, "gid-token");
+    assert!(adopted.report.contains("root_squash"), "{}", adopted.report);
 }
 
 #[tokio::test]
