@@ -2,6 +2,7 @@
 //!
 //! A guest controls its file systems, so the host never parses them. libguestfs mounts them in a disposable VM without
 //! a network, the *appliance*, which reads the backup over NBD and keeps its own writes in a temporary overlay.
+//! A checksum covers a whole file, so a session verifies the backup's chain before it starts the appliance.
 //!
 //! ```text
 //!  request ─► session ─► guestfish ─► appliance ── NBD ─► backup_disk ─► the backup's files
@@ -41,6 +42,10 @@ pub(crate) enum Error {
     Mount { device: String, reason: String },
     #[error("cannot read {path}, because its file system or the backup is damaged: {reason}")]
     Unreadable { path: String, reason: String },
+    #[error("cannot read files from a damaged backup: {0}; use an earlier backup")]
+    Damaged(String),
+    #[error("cannot verify the backup: {0}")]
+    Unverified(String),
     #[error("too many backups are open for browsing on this node; try again in a minute")]
     Busy,
     #[error("the session has ended; open the backup again")]

@@ -19,11 +19,11 @@ pub(super) fn due(state: &ClusterState, wall_ms: u64) -> Vec<OperationCommand> {
     let mut due = Vec::new();
     for (name, schedule) in &state.operations.schedules {
         let volume = schedule.spec.volume;
-        if schedule.spec.verify_every_s == 0 || busy.contains(&volume) {
+        if schedule.verify_every_ms(state.level) == 0 || busy.contains(&volume) {
             continue;
         }
         for vm in schedule.vms(state) {
-            let since_ms = schedule.verification_due_since(vm, wall_ms);
+            let since_ms = schedule.verification_due_since(vm, state.level, wall_ms);
             due.extend(since_ms.map(|since_ms| (since_ms, vm.id, name, volume)));
         }
     }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use host_util::lock::MutexExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use vm_backup::{DiskReader, Manifest};
+use vm_backup::{BackupError, DiskReader, Manifest};
 
 use super::appliance::Appliance;
 use super::{Error, FileSystem, Host};
@@ -28,7 +28,7 @@ const IDLE_MIN: Duration = Duration::from_secs(60);
 const QUEUED_MAX: usize = 16;
 
 type Job = Box<dyn for<'a> FnOnce(&'a mut Appliance) -> BoxFuture<'a, bool> + Send>;
-/// `None` while the appliance starts.
+/// `None` while the backup is verified and the appliance starts.
 type Started = Option<Result<Vec<FileSystem>, Error>>;
 
 /// A backup, and the user who opened it.
@@ -73,7 +73,7 @@ impl Sessions {
         &self,
         (node, host): (NodeId, Host),
         source: Source,
-        disks: Vec<DiskReader>,
+        (repository, disks): (Arc<vm_backup::Repository>, Vec<DiskReader>),
     ) -> Result<Arc<Session>, Error> {
         let mut sessions = self.0.locked();
         if let Some(session) = sessions.iter().find(|it| it.source == source) {
@@ -92,13 +92,21 @@ impl Sessions {
         }
         let (jobs, queue) = mpsc::channel(QUEUED_MAX);
         let (report, started) = watch::channel(None);
+        let manifest = source.manifest.clone();
+        let start = async move {
+            match repository.verify(&manifest, |_| ()).await {
+                Ok(_) => Appliance::start(host, disks).await,
+                Err(error @ BackupError::Io { .. }) => Err(Error::Unverified(error.to_string())),
+                Err(error) => Err(Error::Damaged(error.to_string())),
+            }
+        };
         let session = Arc::new(Session {
             id: format!("{}-{:032x}", node.0, rand::random::<u128>()),
             source,
             jobs,
             started,
             used_at: Mutex::new(Instant::now()),
-            task: host_util::spawn(serve(host, disks, report, queue)).abort_handle(),
+            task: host_util::spawn(serve(start, report, queue)).abort_handle(),
         });
         host_util::spawn(expire(self.clone(), Arc::downgrade(&session)));
         sessions.push(session.clone());
@@ -190,12 +198,11 @@ impl Drop for Session {
 }
 
 async fn serve(
-    host: Host,
-    disks: Vec<DiskReader>,
+    start: impl Future<Output = Result<Appliance, Error>>,
     report: watch::Sender<Started>,
     mut queue: mpsc::Receiver<Job>,
 ) {
-    let mut appliance = match Appliance::start(host, disks).await {
+    let mut appliance = match start.await {
         Ok(appliance) => appliance,
         Err(error) => {
             queue.close();

@@ -42,6 +42,11 @@ fn action(name: &str) -> Option<Action> {
     }
 }
 
+/// Whether a failpoint is armed with `error`, for code that cannot wait.
+pub fn is_failing(name: &str) -> bool {
+    action(name) == Some(Action::Error)
+}
+
 /// Opens the failpoint file, before the process is confined. The file must exist, and must be rewritten in place
 /// because it stays open.
 pub fn prepare() {

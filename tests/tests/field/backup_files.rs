@@ -143,3 +143,40 @@ async fn files_are_restored_from_each_file_system() -> anyhow::Result<()> {
     let verify = format!("backup verify {backup} --volume vol-a");
     cluster.does(&verify).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_file_is_served_from_a_damaged_chain() -> anyhow::Result<()> {
+    let (cluster, folder) = (
+        TestCluster::start(Setup::nodes(1)).await?,
+        tempfile::tempdir()?,
+    );
+    let (disk, volume) = (folder.path().join("disk.raw"), folder.path().join("volume"));
+    std::fs::write(&disk, vec![7; 4 << 20])?;
+    std::fs::create_dir(&volume)?;
+    let (image, url) = (disk.display(), volume.display());
+    for line in [
+        format!("vm create db --image {image} --firmware bios --memory 64 --no-start"),
+        format!("volume add backups dir:{url} --nodes n1"),
+    ] {
+        cluster.does(&line).await?;
+    }
+    let back_up = "vm backup db --to-volume backups";
+    let full = json(&cluster, back_up).await?;
+    let backup = json(&cluster, back_up).await?;
+    let (full, backup) = full["name"]
+        .as_str()
+        .zip(backup["name"].as_str())
+        .context("names")?;
+
+    let pattern = format!("{full}*.qcow2");
+    let found = Command::new("find")
+        .arg(&volume)
+        .args(["-name", &pattern])
+        .output()?;
+    let file = std::fs::File::options()
+        .write(true)
+        .open(String::from_utf8(found.stdout)?.trim())?;
+    file.write_all_at(b"X", 2_000_000)?;
+    let extract = format!("backup extract {backup} --volume backups /etc/passwd --to -");
+    cluster.refuses(&extract, "damaged backup").await
+}

@@ -275,12 +275,12 @@ async fn long_outage_costs_a_pause_and_two_tokens() -> anyhow::Result<()> {
 }
 
 /// Starts a separate NFS server that is killed on drop.
-fn nas(address: &str, root: &Path, flags: &[&str]) -> anyhow::Result<tokio::process::Child> {
+fn nas(address: &str, root: &Path, failpoints: &str) -> anyhow::Result<tokio::process::Child> {
     let server = tokio::process::Command::new(clusterctl::local::program("storage-broker")?)
         .args(["serve-nfs", "--listen", address, "--export", "/nas"])
         .arg("--root")
         .arg(root)
-        .args(flags)
+        .env(host_util::failpoint::VARIABLE, failpoints)
         .stdout(std::process::Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
@@ -292,7 +292,7 @@ async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
     let cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let address = format!("{}:2049", cluster.local.plan.ip(102));
-    let mut server = nas(&address, folder.path(), &[])?;
+    let mut server = nas(&address, folder.path(), "")?;
     let url = format!("nfs://{address}/nas?mountport=2049&tls=off");
     let says = async |asks: &[&str], word: &str| {
         let output = cluster.ctl(asks).await?;
@@ -302,12 +302,12 @@ async fn volume_check_detects_a_lost_fence() -> anyhow::Result<()> {
         says(&["volume", "add", "nas", &url], "gid-token").await
     })
     .await?;
-    for (flags, class) in [
-        (&["--no-root-squash"][..], "fence class none"),
-        (&[], "fence class gid-token"),
+    for (failpoints, class) in [
+        ("nfs.link=error", "fence class none"),
+        ("", "fence class gid-token"),
     ] {
         server.kill().await?;
-        server = nas(&address, folder.path(), flags)?;
+        server = nas(&address, folder.path(), failpoints)?;
         wait_until(class, async || {
             says(&["volume", "check", "nas"], class).await
         })

@@ -31,8 +31,8 @@ Examples:
     Set(Box<SetArgs>),
     /// Change a schedule. Omitted options keep their values.
     ///
-    /// A list replaces the previous one, and an empty value clears it. 0 removes a retention rule, the verification or
-    /// the bandwidth limit.
+    /// A list replaces the previous one, and an empty value clears it. 0 removes a retention rule or the bandwidth limit,
+    /// and restores the weekly verification.
     #[command(after_help = "\
 Examples:
   clusterctl backup schedule update nightly --verify-every 7d
@@ -183,7 +183,7 @@ fn row(schedule: &ScheduleView) -> Vec<String> {
         output::utc(schedule.next_at_ms),
         format!("{} of {expected}", good.count()),
         match spec.verify_every_s {
-            0 => String::new(),
+            0 => format!("{verified} of {expected}, weekly"),
             every_s => format!("{verified} of {expected}, every {}", interval(every_s)),
         },
     ]

@@ -113,7 +113,9 @@ impl BackupFilesService {
             uid: member.host.monitors.confiner().helper_uid(),
             has_kvm: self.operations.node.config().qemu_accel.here() == "kvm",
         };
-        Ok(self.sessions.open((member.me.node, host), source, disks)?)
+        Ok(self
+            .sessions
+            .open((member.me.node, host), source, (repository, disks))?)
     }
 
     /// Finds the caller's session. Access is checked again, because the user's next token may have other tags.
@@ -253,7 +255,10 @@ impl From<Error> for Status {
             }
             Error::NoFile { .. } | Error::NoFileSystem(_) => (Code::NotFound, "E-NOTFOUND"),
             Error::NoSession => (Code::FailedPrecondition, "E-STALE"),
-            Error::Mount { .. } | Error::Unreadable { .. } => (Code::DataLoss, "E-DAMAGED"),
+            Error::Mount { .. } | Error::Unreadable { .. } | Error::Damaged(_) => {
+                (Code::DataLoss, "E-DAMAGED")
+            }
+            Error::Unverified(_) => (Code::Unavailable, "E-STORAGE"),
             Error::Busy => (Code::ResourceExhausted, "E-BUSY"),
             Error::NotInstalled | Error::Appliance(_) => (Code::FailedPrecondition, "E-QEMU"),
         };

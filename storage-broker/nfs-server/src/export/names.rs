@@ -371,6 +371,9 @@ impl Export {
     ) -> Result<(), nfsstat3> {
         self.require_writable()?;
         let name = self.new_name(directory, caller, name)?;
+        if host_util::failpoint::is_failing("nfs.link") {
+            return Err(nfsstat3::NFS3ERR_NOTSUPP);
+        }
         if node.is_directory {
             return Err(nfsstat3::NFS3ERR_INVAL);
         }

@@ -160,6 +160,33 @@ async fn unsquashed_root_keeps_the_fence_with_a_warning() {
 }
 
 #[tokio::test]
+async fn an_export_that_nodes_cannot_search_is_refused() {
+    let root = tempfile::tempdir().unwrap();
+    if std::os::unix::fs::chown(root.path(), Some(BROKER_UID), None).is_err() {
+        return host_util::skip!("an_export_that_nodes_cannot_search", "needs root");
+    }
+    let any = "127.0.0.1:0".parse().unwrap();
+    let server = start(Config::new(any, root.path())).await.unwrap();
+    let address = server.url().parse();
+    let Ok(storage_disk::volume::VolumeAddress::Nfs(address)) = address else {
+        panic!("{address:?}");
+    };
+    let client = mount(&address, &Dialer::default(), PATIENCE).await.unwrap();
+    let private = SetAttributes {
+        mode: Some(0o770),
+        ..SetAttributes::default()
+    };
+    let owner = claimant(BROKER_UID, Token(1));
+    client.setattr(owner, client.root(), private).await.unwrap();
+    let refusal = Daemon::start()
+        .await
+        .adopt(&server.url())
+        .await
+        .unwrap_err();
+    assert!(refusal.message().contains("chmod o+x"), "{refusal}");
+}
+
+#[tokio::test]
 async fn disk_lifecycle_follows_the_token() {
     let (storage, mut daemon) = fixture().await;
     let url = &storage.url;

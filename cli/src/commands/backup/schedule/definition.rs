@@ -59,8 +59,8 @@ struct Options {
     /// The time zone, such as Europe/Berlin. Default for `set`: UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// Also read and verify all backups of each VM on the volume at this interval, such as 7d.
-    #[arg(long, value_name = "INTERVAL", value_parser = interval_or_never_s)]
+    /// Read and verify all backups of each VM on the volume at this interval, at most 366d. Default: 7d.
+    #[arg(long, value_name = "INTERVAL", value_parser = interval_or_default_s)]
     verify_every: Option<u32>,
     /// Run one backup at a time, at up to this rate, such as 100MiB/s.
     #[arg(long, value_name = "RATE", value_parser = bytes_s)]
@@ -70,10 +70,9 @@ struct Options {
     compress: Option<bool>,
 }
 
-fn interval_or_never_s(text: &str) -> Result<u32, ValueError> {
+fn interval_or_default_s(text: &str) -> Result<u32, ValueError> {
     match text.trim() {
         "" | "0" => Ok(0),
-        text if user_text::quantity::is_off(text) => Ok(0),
         text => interval_s(text),
     }
 }

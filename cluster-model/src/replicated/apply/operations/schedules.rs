@@ -56,7 +56,7 @@ impl ClusterState {
                     runs: same.map(|it| it.runs.clone()).unwrap_or_default(),
                     followed,
                 };
-                if spec.verify_every_s == 0 {
+                if schedule.verify_every_ms(self.level) == 0 {
                     let runs = schedule.runs.values_mut();
                     runs.for_each(|run| run.verification = None);
                 }

@@ -28,7 +28,7 @@ impl ClusterState {
         let schedule = schedule.ok_or_else(|| unknown("schedule", name))?;
         let known = self.vm(vm)?;
         if schedule
-            .verification_due_since(known, entry.at_ms)
+            .verification_due_since(known, self.level, entry.at_ms)
             .is_none()
         {
             return refuse(text!(VerificationNotDue));
@@ -42,9 +42,9 @@ impl ClusterState {
         let wait_ms = match &started {
             Ok(id) => {
                 self.update_operation(*id, |it| it.actor = format!("schedule/{name}"));
-                schedule.verify_every_ms()
+                schedule.verify_every_ms(self.level)
             }
-            Err(_) => schedule.verify_every_ms().min(RETRY_MS),
+            Err(_) => schedule.verify_every_ms(self.level).min(RETRY_MS),
         };
         let due_at_ms = entry.at_ms.saturating_add(wait_ms);
         self.update_run(name, vm, |run| {
@@ -73,7 +73,7 @@ impl ClusterState {
         let subject = self.vm_named(&ended.subject).map(|vm| vm.id);
         let is_scheduled = ended.task.is_scheduled_verification();
         for schedule in self.operations.schedules.values_mut() {
-            if schedule.spec.volume != volume || schedule.spec.verify_every_s == 0 {
+            if schedule.spec.volume != volume || schedule.verify_every_ms(self.level) == 0 {
                 continue;
             }
             for (vm, run) in &mut Arc::make_mut(schedule).runs {

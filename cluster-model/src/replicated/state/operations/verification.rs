@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Schedule;
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::OperationId;
 use crate::replicated::state::{ClusterState, Vm};
 
@@ -19,21 +20,37 @@ pub struct Verification {
     pub error: Option<String>,
 }
 
+/// The interval of a schedule that sets none.
+const DEFAULT_EVERY_MS: u64 = 7 * 86_400_000;
+
 impl Schedule {
-    pub(crate) fn verify_every_ms(&self) -> u64 {
-        u64::from(self.spec.verify_every_s) * 1_000
+    /// The interval at a format level, or 0 for never: lower levels verify only on request.
+    pub(crate) fn verify_every_ms(&self, level: u32) -> u64 {
+        match self.spec.verify_every_s {
+            0 if level >= SAFE_DEFAULTS => DEFAULT_EVERY_MS,
+            every_s => u64::from(every_s) * 1_000,
+        }
     }
 
     /// The time since which the verification of a VM's backups has been due, if it is.
-    pub(crate) fn verification_due_since(&self, vm: &Vm, now_ms: u64) -> Option<u64> {
+    pub(crate) fn verification_due_since(&self, vm: &Vm, level: u32, now_ms: u64) -> Option<u64> {
         let run = self.runs.get(&vm.id)?;
         // A renamed VM has no backups under its name until the next one.
         let (name, _) = run.backup.as_deref()?.rsplit_once('-')?;
-        let due_at_ms = run.verification.as_ref().map_or(0, |it| it.due_at_ms);
+        let every_ms = self.verify_every_ms(level);
+        // A requested verification begins at once, and the default one after its first interval.
+        let first_at_ms = match self.spec.verify_every_s {
+            0 => self.since_ms.saturating_add(every_ms),
+            _ => 0,
+        };
+        let due_at_ms = run
+            .verification
+            .as_ref()
+            .map_or(first_at_ms, |it| it.due_at_ms);
         // A time beyond one interval stems from a wrong clock or a longer interval. Clocks differ slightly, hence two.
-        let is_implausible = due_at_ms > now_ms.saturating_add(2 * self.verify_every_ms());
+        let is_implausible = due_at_ms > now_ms.saturating_add(2 * every_ms);
         let is_due = due_at_ms <= now_ms || is_implausible;
-        (self.spec.verify_every_s > 0 && name == vm.name.as_str() && is_due).then_some(due_at_ms)
+        (every_ms > 0 && name == vm.name.as_str() && is_due).then_some(due_at_ms)
     }
 
     /// The VMs whose last verification failed, with the error.

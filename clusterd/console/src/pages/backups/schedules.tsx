@@ -55,7 +55,7 @@ const COLUMNS: Column<Schedule>[] = [
   {
     title: "Verifies",
     cell: ({ spec }) =>
-      spec?.verify_every_s ? `Every ${duration(spec.verify_every_s * 1000)}` : <span class="muted">Never</span>,
+      spec?.verify_every_s ? `Every ${duration(spec.verify_every_s * 1000)}` : "Weekly",
   },
   { title: "Next", value: ({ next_at }) => next_at ?? "", cell: ({ next_at }) => <Time at={next_at} /> },
   { title: "Status", cell: (schedule) => <Health schedule={schedule} /> },
@@ -237,8 +237,8 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
       <RetentionFields {...field("retention")} />
       <DurationField
         label="Verify every"
-        placeholder="Never"
-        hint="Such as 7d. Reads all backups of these VMs on the volume, and raises an alert if one is damaged."
+        placeholder="7d"
+        hint="Reads all backups of these VMs on the volume, and raises an alert if one is damaged."
         {...field("verify")}
       />
     </FormDialog>

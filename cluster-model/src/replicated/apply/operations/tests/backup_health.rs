@@ -228,6 +228,30 @@ fn verify_daily(scene: &mut Scene) -> OperationId {
     id
 }
 
+#[test]
+fn backups_are_verified_weekly_by_default() {
+    let mut scene = scheduled();
+    let is_due = |scene: &Scene, days: u64| {
+        let (state, now_ms) = (&scene.world.state, scene.world.now_ms + days * DAY_MS);
+        let vm = scene.world.vm(scene.vm);
+        let since_ms = schedule(scene).verification_due_since(vm, state.level, now_ms);
+        since_ms.is_some()
+    };
+    scene.world.state.level = 5;
+    assert!(!is_due(&scene, 30));
+    scene.world.state.level = 6;
+    assert!(!is_due(&scene, 5) && is_due(&scene, 6));
+
+    scene.world.now_ms += 6 * DAY_MS;
+    scene.settle();
+    let open = Vec::from_iter(scene.world.state.open_operations().cloned());
+    let verification = open.iter().find(|it| it.task.is_scheduled_verification());
+    scene.report(verification.unwrap().id, failure("E-DAMAGED"));
+    // Repeating the definition does not hide the damage.
+    set_schedule(&mut scene);
+    assert!(alert_text(&scene, "backup-verify-failed").is_some());
+}
+
 fn failure(code: &str) -> Report {
     Report::Fail(crate::operations::Failure::new(code, "bad block"))
 }
