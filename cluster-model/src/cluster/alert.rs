@@ -4,6 +4,7 @@
 //! ([`Recorder`]). Every node therefore shows the same alerts and start times. Conditions that follow from the state
 //! alone, such as a lost node or a held VM, are computed on demand ([`for_reader`]).
 
+mod addresses;
 mod audience;
 mod ceph;
 mod derived;
@@ -13,6 +14,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::addresses::of_guest_addresses;
 pub use self::audience::{ActiveAlert, Reader, Unrestricted};
 pub use self::ceph::of_ceph;
 pub use self::derived::for_reader;

@@ -15,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 47] = [
+pub const KINDS: [&str; 48] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
@@ -27,6 +27,7 @@ pub const KINDS: [&str; 47] = [
     "cluster-shutdown",
     "cpu-baseline",
     "disk-full",
+    "duplicate-address",
     "failover-capacity",
     "ha-disarmed",
     "kvm-missing",
@@ -102,6 +103,16 @@ pub fn current(
     }));
     alerts.extend(alert::of_ceph(state, observed));
     alerts.extend(storage_refusals(state, soft, reader));
+    let first_address = |vm: &Vm| {
+        let monitor = soft.monitor(vm.ownership.owner?, vm.id)?;
+        monitor.addresses.first()?.parse().ok()
+    };
+    alerts.extend(alert::of_guest_addresses(
+        state,
+        reader,
+        proto::nat::BRIDGE,
+        &first_address,
+    ));
     alerts.extend(alert::for_reader(state, reader, now_ms));
     alerts.extend(up().filter_map(|node| soft.failing_operations(state, node.id, reader)));
     alerts.retain(|alert| alert.is_for(state, reader));
