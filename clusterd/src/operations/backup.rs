@@ -232,9 +232,12 @@ pub(super) async fn prune(
     );
     let listing = repository.list(Some(vm)).await?;
     let retention = repository::retention(retention);
-    if let Some(schedule) = schedule {
+    let state = attempt.member.state();
+    if let Some((name, known)) =
+        schedule.and_then(|it| state.operations.schedules.get_key_value(it))
+    {
         repository
-            .note_retention(schedule.as_str(), retention, &listing)
+            .note_retention(name.as_str(), retention, known.spec.every_s, &listing)
             .await?;
     }
     let state = attempt.member.state();

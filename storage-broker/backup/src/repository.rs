@@ -35,8 +35,8 @@ pub struct Repository {
     compresses: bool,
     /// The current time in milliseconds and the trash's period in seconds, if removed backups go to the trash.
     trashes: Option<(u64, u32)>,
-    /// The position from which pruned backups bypass the trash.
-    routine_from: Option<u64>,
+    /// Selects the backups that a prune deletes without the trash.
+    routine: Option<trash::Routine>,
 }
 
 /// The contents of a repository.
@@ -172,7 +172,7 @@ impl Repository {
             key: None,
             compresses: false,
             trashes: None,
-            routine_from: None,
+            routine: None,
         }
     }
 

@@ -101,8 +101,8 @@ impl Repository {
         let has_trash = self.trashes.is_some() || !listing.trashed().is_empty();
         for backup in expired.into_iter().rev() {
             let name = &backup.name;
-            let is_routine = self.routine_from.is_some_and(|it| backup.position() >= it);
-            if let Some(times) = self.trashes.filter(|_| !is_routine) {
+            let has_served = |now_ms| self.routine.is_some_and(|it| it.has_served(backup, now_ms));
+            if let Some(times) = self.trashes.filter(|(now_ms, _)| !has_served(*now_ms)) {
                 self.move_to_trash(name, times).await?;
             } else if has_trash {
                 // The verdicts do not consider the backups in the trash, which may be based on this one.

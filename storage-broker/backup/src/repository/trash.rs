@@ -16,7 +16,7 @@ const AGES: &str = ".trash-ages";
 const RETENTION: &str = ".retention";
 /// The longest read, which holds the ages of more than 60,000 backups.
 const AGES_BYTES_MAX: u32 = 8 << 20;
-/// More than five numbers need.
+/// More than six numbers need.
 const RETENTION_BYTES_MAX: u32 = 256;
 
 /// A backup in the trash.
@@ -61,15 +61,33 @@ impl Listing {
     }
 }
 
+/// The backups that a schedule made under its current interval and retention.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Routine {
+    /// The position of the first one.
+    first: u64,
+    /// The least time for which the schedule keeps one.
+    promised_ms: u64,
+}
+
+impl Routine {
+    /// Whether a backup has lasted as long as its schedule promised. Extra runs expire backups earlier than that.
+    pub(super) fn has_served(self, backup: &Manifest, now_ms: u64) -> bool {
+        backup.position() >= self.first
+            && now_ms.saturating_sub(backup.taken_at_ms()) >= self.promised_ms
+    }
+}
+
 impl Repository {
-    /// Lets a schedule's prune bypass the trash for the backups that were made under its current retention.
+    /// Lets a schedule's prune bypass the trash for the backups that are as old as the schedule promised.
     ///
-    /// A file records that retention and its first backup. Earlier ones always go to the trash, because a chain can
-    /// delay the effect of a shortened retention for many runs. `listing` must end with the schedule's new backup.
+    /// A file records the retention, the interval and their first backup. Earlier ones always go to the trash, because a
+    /// chain can delay the effect of a change for many runs. `listing` must end with the schedule's new backup.
     pub async fn note_retention(
         &mut self,
         schedule: &str,
         retention: Retention,
+        every_s: u32,
         listing: &Listing,
     ) -> Result<()> {
         let file = format!(".{schedule}{RETENTION}");
@@ -78,18 +96,22 @@ impl Repository {
             retention.daily,
             retention.weekly,
             retention.monthly,
+            every_s,
         ];
-        self.routine_from = None;
+        self.routine = None;
         if listing.sizes.contains_key(&file) {
             let text = self
                 .directory
                 .read(&file, 0, RETENTION_BYTES_MAX)
                 .await
                 .unwrap_or_default();
-            if let Ok((recorded, first)) = serde_json::from_slice::<([u32; 4], u64)>(&text)
+            if let Ok((recorded, first)) = serde_json::from_slice::<([u32; 5], u64)>(&text)
                 && recorded == rules
             {
-                self.routine_from = Some(first);
+                // Half an interval allows for a run that started late.
+                let half_intervals = 2 * u64::from(retention.last.max(1)) - 1;
+                let promised_ms = half_intervals.saturating_mul(u64::from(every_s) * 500);
+                self.routine = Some(Routine { first, promised_ms });
                 return Ok(());
             }
             self.remove(&file).await?;

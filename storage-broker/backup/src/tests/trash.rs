@@ -58,7 +58,7 @@ async fn the_record_of_a_retention_ends_with_the_last_backup() {
     let first = small(&repository, 1, None).await;
     let second = small(&repository, 2, None).await;
     let listing = repository.list(None).await.unwrap();
-    let noted = repository.note_retention("nightly", Retention::default(), &listing);
+    let noted = repository.note_retention("nightly", Retention::default(), DAY_S, &listing);
     noted.await.unwrap();
     for backup in [first, second] {
         assert!(directory.path().join(".nightly.retention").exists());
@@ -86,33 +86,44 @@ async fn only_time_in_the_trash_counts() {
     assert_eq!(repository.age_trash(60).await.unwrap(), Some(0));
 }
 
-#[tokio::test]
-async fn only_backups_of_an_earlier_retention_go_to_the_trash() {
+const DAY_S: u32 = 86_400;
+
+/// Runs a schedule once a day with each `(keep-last, interval)`, and returns the size of the trash after each run.
+async fn trash_after_runs(runs: &[(u32, u32)]) -> Vec<usize> {
     let directory = tempfile::tempdir().unwrap();
-    let mut repository = repository(directory.path()).with_trash(Some((7, 60)));
-    for (number, last, trashed) in [
-        (1, 3, 0),
-        (2, 3, 0),
-        (3, 3, 0),
-        (4, 3, 0),
-        (5, 2, 2),
-        (6, 2, 3),
-        (7, 2, 3),
-    ] {
-        small(&repository, number, None).await;
+    let (mut repository, mut sizes) = (repository(directory.path()), Vec::new());
+    for (day, &(last, every_s)) in (1..).zip(runs) {
+        let backup = small(&repository, day, None).await;
+        repository = repository.with_trash(Some((backup.taken_at_ms(), 60)));
         let retention = Retention {
             last,
             ..Retention::default()
         };
         let listing = repository.list(None).await.unwrap();
-        repository
-            .note_retention("nightly", retention, &listing)
-            .await
-            .unwrap();
+        let noted = repository.note_retention("nightly", retention, every_s, &listing);
+        noted.await.unwrap();
         let verdicts = listing.judge(retention, |_| true);
         repository.prune("db", &listing, &verdicts).await.unwrap();
-        assert_eq!(repository.trash().await.unwrap().len(), trashed);
+        sizes.push(repository.trash().await.unwrap().len());
     }
+    sizes
+}
+
+#[tokio::test]
+async fn only_backups_of_an_earlier_retention_go_to_the_trash() {
+    let runs = [3, 3, 3, 3, 2, 2, 2].map(|last| (last, DAY_S));
+    assert_eq!(trash_after_runs(&runs).await, [0, 0, 0, 0, 2, 3, 3]);
+}
+
+#[tokio::test]
+async fn backups_of_an_earlier_interval_go_to_the_trash() {
+    let runs = [7, 7, 1, 1, 1].map(|days| (2, days * DAY_S));
+    assert_eq!(trash_after_runs(&runs).await, [0, 0, 1, 2, 2]);
+}
+
+#[tokio::test]
+async fn backups_that_extra_runs_expire_go_to_the_trash() {
+    assert_eq!(trash_after_runs(&[(2, 7 * DAY_S); 4]).await, [0, 0, 1, 2]);
 }
 
 #[tokio::test]
