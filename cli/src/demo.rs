@@ -206,6 +206,7 @@ async fn perform(cluster: &mut LocalCluster, links: &Relay) -> Result<Report, Cl
     std::fs::create_dir_all(&own)?;
     let request = VolumeAddRequest {
         change: Some(change(None, "demo")),
+        protected_cache: true,
         name: OWN_VOLUME.into(),
         url: format!("dir:{}", own.display()),
         nodes: vec![to.clone()],

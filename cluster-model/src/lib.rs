@@ -89,7 +89,7 @@ pub use replicated::state::{
     NicModel, NicSpec, Node, NodeFacts, NodeRole, OnEnd, OnIsolation, Os, Ownership,
     OwnershipCause, PowerAction, PowerRequests, Qemu, QemuConfig, QemuFacts, QemuVersion,
     Readiness, Rule, RuleEffect, SchedulingPolicy, Snapshot, SnapshotChange, SnapshotKind,
-    StoredReply, Vm, VmChange, VmSpec, VmUuid, Volume, VolumeKind,
+    StoredReply, Vm, VmChange, VmSpec, VmUuid, Volume, VolumeKind, VolumeRisks,
 };
 pub use replicated::trust::{
     AccessToken, Authority, Issuing, JoinToken, JoinedAs, Role, Root, Sha256, Trust, TrustRefusal,

@@ -346,6 +346,7 @@ impl World {
         if let Some(url) = server.second() {
             let request = VolumeAddRequest {
                 change: Some(change(None, "chaos")),
+                protected_cache: true,
                 name: server::SECOND_VOLUME.into(),
                 url,
                 ..VolumeAddRequest::default()

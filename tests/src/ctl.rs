@@ -42,6 +42,8 @@ fn command(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> anyhow
         .env("XDG_CONFIG_HOME", "/nonexistent")
         .env("BATON_CONFIG", "/dev/null")
         .env("NO_PROXY", "127.0.0.1")
+        // No test may depend on how fast this host's drive flushes.
+        .env("CLUSTERCTL_PROTECTED_CACHE", "true")
         .args(arguments)
         .envs(variables.iter().copied())
         .kill_on_drop(true);

@@ -25,7 +25,7 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Add a storage volume: probe it, mark it as this cluster's, and test whether its server
-    /// enforces fencing.
+    /// enforces fencing and honors flushes.
     #[command(after_help = "\
 Examples:
   clusterctl volume add vol-a nfs://10.9.0.10/srv/baton
@@ -37,7 +37,7 @@ Examples:
         /// The volume's name.
         name: String,
         /// The volume's location: `nfs://host[:port]/export[?mountport=N][&tls=require|off]`,
-        /// `host:/export`, `smb://server/share[/dir][?encrypt=require][&kdc=HOST]`, `\\server\share`,
+        /// `host:/export`, `smb://server/share[/dir][?encrypt=off][&kdc=HOST]`, `\\server\share`,
         /// `rbd:pool[/namespace][?mon=HOST,HOST]`, `lun:/dev/disk/by-id/ID`, `dir:/path` or
         /// `dev:/dev/disk/by-id/ID`.
         ///
@@ -88,7 +88,7 @@ Examples:
         #[arg(long)]
         force: bool,
     },
-    /// Repeat a volume's fencing test and report its fence class.
+    /// Repeat a volume's tests, and report its fence class.
     Check {
         /// The volume's name.
         name: String,
@@ -137,6 +137,11 @@ pub(crate) struct AddOptions {
     /// Comma-separated nodes whose hosts serve the volume; not for RBD.
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     served_by: Vec<String>,
+    /// Declare that a battery or capacitors protect the storage's write cache.
+    ///
+    /// Without this, a volume whose flushes are too fast to have stored anything is refused.
+    #[arg(long, env = "CLUSTERCTL_PROTECTED_CACHE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protected_cache: Option<bool>,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -236,6 +241,7 @@ pub(crate) async fn run_with(
                 served_by: options.served_by.clone(),
                 url,
                 nodes,
+                protected_cache: options.protected_cache == Some(true),
                 dry_run: false,
                 tls_ca: tls_ca.unwrap_or_default(),
                 mount_in_clear,

@@ -139,6 +139,7 @@ impl LocalCluster {
         };
         let request = proto::admin::VolumeAddRequest {
             change: change(),
+            protected_cache: true,
             name: "vol-a".into(),
             url: url.clone(),
             tls_ca,

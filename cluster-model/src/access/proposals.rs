@@ -274,7 +274,10 @@ impl ClusterState {
             | Command::VolumeMeasured { volume, .. }
             | Command::Volume {
                 volume,
-                change: VolumeChange::ImageChecked { .. } | VolumeChange::SnapshotsFound { .. },
+                change:
+                    VolumeChange::ImageChecked { .. }
+                    | VolumeChange::SnapshotsFound { .. }
+                    | VolumeChange::RisksTested { .. },
             }
             | Command::Trash(TrashCommand::Reclaim { volume, .. }) => self
                 .volumes
@@ -563,11 +566,12 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::AddVolume { .. } => Some(Call::VolumeAdd),
         Command::RelocateVolume { .. } | Command::SetAccount { .. } => Some(Call::VolumeSet),
         Command::Volume { change, .. } => match change {
-            VolumeChange::SetNodes { .. } | VolumeChange::SetServers { .. } => {
-                Some(Call::VolumeSet)
-            }
+            VolumeChange::SetNodes { .. }
+            | VolumeChange::SetServers { .. }
+            | VolumeChange::SetCache { .. } => Some(Call::VolumeSet),
             VolumeChange::CephFound { .. }
             | VolumeChange::Noout { .. }
+            | VolumeChange::RisksTested { .. }
             | VolumeChange::ImageChecked { .. }
             | VolumeChange::SnapshotsFound { .. } => None,
             VolumeChange::AdoptImage { .. }

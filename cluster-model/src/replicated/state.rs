@@ -51,6 +51,7 @@ pub(crate) mod trash;
 mod vm_spec;
 mod vms;
 mod volume_kinds;
+mod volume_risks;
 mod volume_servers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -122,6 +123,7 @@ pub use self::vm_spec::{
 pub use self::vms::Vms;
 pub(crate) use self::vms::{Key, digest};
 pub use self::volume_kinds::{Capabilities, VolumeKind};
+pub use self::volume_risks::VolumeRisks;
 pub use self::volume_servers::{HostDaemons, HostedOsd, NooutFlag, VolumeServers};
 pub use crate::ids::NodeRole;
 use crate::ids::{LogIndex, MigrationId, Name, NodeId, RequestId, Token, VmId, VolumeId};

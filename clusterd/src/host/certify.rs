@@ -4,8 +4,8 @@
 //! token during a flood of writes. That yields the fence class and the *settle time*, which a new owner waits for
 //! writes that the server had already accepted.
 
-use cluster_model::{ClusterState, Command, FenceClass, Volume};
-use proto::broker::AdoptVolumeRequest;
+use cluster_model::{ClusterState, Command, FenceClass, Volume, VolumeRisks};
+use proto::broker::{AdoptVolumeRequest, TestRisksRequest};
 
 use super::broker::{self, Broker, BrokerError};
 use super::relays::Relays;
@@ -49,4 +49,18 @@ pub async fn certify(
         command: volume.certified(fence, tried.settle_ms, swaps >= THOROUGH),
         report: tried.report,
     })
+}
+
+/// Tests a volume's encryption, and its flushes unless its cache is protected.
+pub(crate) async fn test_risks(
+    broker: &Broker,
+    state: &ClusterState,
+    volume: &Volume,
+) -> Result<VolumeRisks, BrokerError> {
+    let request = TestRisksRequest {
+        volume: Some(broker::volume(state, volume, &Relays::default())),
+        volume_uuid: volume.uuid.clone(),
+        tests_flushes: !volume.has_protected_cache,
+    };
+    broker.test_risks(request).await
 }

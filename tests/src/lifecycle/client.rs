@@ -94,6 +94,7 @@ impl Client {
             .env("XDG_CONFIG_HOME", &self.folder)
             .env("BATON_CONFIG", "/dev/null")
             .env("BATON_PROGRAMS", &self.programs)
+            .env("CLUSTERCTL_PROTECTED_CACHE", "true")
             .envs(self.variables.iter().cloned());
         command
     }

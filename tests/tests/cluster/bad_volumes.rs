@@ -185,6 +185,7 @@ async fn unusable_or_full_volume_loses_nothing() -> anyhow::Result<()> {
 async fn full_while_running(cluster: &TestCluster, server: &SmallServer) -> anyhow::Result<()> {
     let request = VolumeAddRequest {
         change: change(),
+        protected_cache: true,
         name: "small".into(),
         url: server.url.clone(),
         ..Default::default()

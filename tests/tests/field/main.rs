@@ -83,6 +83,7 @@ mod usage_history;
 mod vm_edits;
 mod vm_ids;
 mod volume_records;
+mod volume_risks;
 mod watchdogs;
 
 use std::net::IpAddr;

@@ -1,5 +1,6 @@
 //! Volumes on a Samba share and in a Ceph pool.
 
+mod encryption;
 mod file_faults;
 mod key_advice;
 mod long;

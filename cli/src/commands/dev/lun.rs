@@ -32,6 +32,7 @@ pub(super) async fn add(
     std::fs::File::create(&path)?.set_len(size_mib << 20)?;
     let request = VolumeAddRequest {
         change: c.change(),
+        protected_cache: true,
         name: VOLUME.into(),
         url: format!("lun:{}", path.display()),
         ..Default::default()

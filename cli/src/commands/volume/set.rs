@@ -1,4 +1,4 @@
-//! `clusterctl volume set`: changes a volume's address, credentials or nodes.
+//! `clusterctl volume set`: changes a volume's address, credentials, nodes or cache declaration.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     name: String,
     /// The new location, in the format of `volume add`. The volume's VMs must be stopped. An SMB or RBD
     /// volume needs its credentials again.
-    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes", "served_by", "external"])]
+    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes", "served_by", "external", "protected_cache"])]
     url: Option<String>,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.
@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// Record that no node serves the volume.
     #[arg(long, conflicts_with = "url")]
     external: bool,
+    /// Declare whether a battery or capacitors protect the storage's write cache, so that fast flushes raise no alert.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "url")]
+    protected_cache: Option<bool>,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -62,6 +65,7 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         all_nodes: args.all_nodes,
         served_by: args.served_by,
         external: args.external,
+        protected_cache: args.protected_cache,
     };
     let view = c.connect().await?.api.volume_set(request).await?;
     print_fence(c, &view.into_inner())?;

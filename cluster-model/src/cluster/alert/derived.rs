@@ -94,6 +94,11 @@ fn of_cluster(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
             );
         }
     }
+    for volume in state.volumes.values() {
+        for (kind, says) in volume.risk_alerts(volume.risks.unwrap_or_default()) {
+            say(kind, Object::Volume(volume.id), says);
+        }
+    }
     for (volume, says) in state.delayed_lun_growth() {
         say("lun-rescan-needed", Object::Volume(volume), says);
     }

@@ -114,6 +114,8 @@ impl ClusterState {
                     size_bytes: *size_bytes,
                     tls_ca: tls_ca.clone(),
                     redirected: Default::default(),
+                    has_protected_cache: false,
+                    risks: None,
                 };
                 self.add_volume(entry, volume)
             }

@@ -124,6 +124,7 @@ impl ClusterState {
             fence,
             settle_ms,
             redirected: Default::default(),
+            risks: None,
             ..before.clone()
         };
         check_limits(&volume)?;

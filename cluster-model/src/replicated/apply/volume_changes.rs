@@ -29,6 +29,23 @@ impl ClusterState {
         match change {
             VolumeChange::SetNodes { nodes } => self.set_volume_nodes(entry, &known, nodes),
             VolumeChange::SetServers { nodes } => self.set_servers(entry, &known, nodes),
+            VolumeChange::SetCache { is_protected } => {
+                let changed = Volume {
+                    has_protected_cache: *is_protected,
+                    // The test leaves out the flushes of a protected cache, so it must run again.
+                    risks: known
+                        .risks
+                        .filter(|_| *is_protected || !known.has_protected_cache),
+                    ..known
+                };
+                self.volumes.insert(volume, changed);
+                Ok(Outcome::Nothing)
+            }
+            VolumeChange::RisksTested { risks } => {
+                let risks = Some(*risks);
+                self.volumes.insert(volume, Volume { risks, ..known });
+                Ok(Outcome::Nothing)
+            }
             VolumeChange::CephFound { servers } => self.record_ceph(entry, &known, servers),
             VolumeChange::Noout { flag, set } => self.record_noout(entry, &known, flag, *set),
             VolumeChange::AdoptImage {

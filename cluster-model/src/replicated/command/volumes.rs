@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{LogIndex, Name, NodeId, SnapshotId, Token, VmId};
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
-    FoundSnapshots, ImageFault, ImageKind, NooutFlag, Snapshot, VolumeServers,
+    FoundSnapshots, ImageFault, ImageKind, NooutFlag, Snapshot, VolumeRisks, VolumeServers,
 };
 use crate::replicated::trust::Sha256;
 
@@ -18,6 +18,10 @@ pub enum VolumeChange {
     SetNodes { nodes: BTreeSet<NodeId> },
     /// Replaces the nodes that serve a volume other than an RBD pool.
     SetServers { nodes: BTreeSet<NodeId> },
+    /// Declares whether the volume's write cache survives a power failure.
+    SetCache { is_protected: bool },
+    /// Reports the result of a test of the volume's flushes and encryption.
+    RisksTested { risks: VolumeRisks },
     /// Reports where the daemons of an RBD pool run.
     CephFound { servers: VolumeServers },
     /// Records a flag before Baton sets it, or forgets it after Baton has cleared it.

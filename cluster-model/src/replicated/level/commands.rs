@@ -112,6 +112,8 @@ levels! {
     enum VolumeChange {
         SetNodes { nodes } = FILE_RECORDS,
         SetServers { nodes } = VOLUME_SERVERS,
+        SetCache { is_protected } = SAFE_DEFAULTS,
+        RisksTested { risks } = SAFE_DEFAULTS,
         CephFound { servers } = VOLUME_SERVERS,
         Noout { flag, set } = VOLUME_SERVERS,
         AdoptImage { name, kind, path, size_bytes, token, checksum } = FILE_RECORDS,

@@ -10,7 +10,7 @@ use crate::replicated::state::{
     HardwareRevision, HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel,
     NicSpec, OnEnd, OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce,
     Readiness, Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange,
-    SnapshotKind, VmChange, VmSpec, Volume,
+    SnapshotKind, VmChange, VmSpec, Volume, VolumeRisks,
 };
 use crate::replicated::state::{
     DefaultGuards, DiskLimits, NetworkBoot, PortGuard, PortSecurity, VlanSet, Written,
@@ -159,7 +159,9 @@ levels! {
     enum ImageKind { Disk = IMAGES, Iso = IMAGES, Firmware = IMAGES }
     struct Volume = REMOTES {
         id, name, url, uuid, fence, settle_ms, nodes, size_bytes, tls_ca, redirected,
+        has_protected_cache = SAFE_DEFAULTS, risks = SAFE_DEFAULTS,
     }
+    struct VolumeRisks = SAFE_DEFAULTS { ignores_flushes, lacks_encryption }
     struct Qemu = DISK_BOOTS { version, kvm }
     enum Firmware { Bios = DISK_BOOTS, Uefi = DISK_BOOTS, UefiSecure = DISK_BOOTS }
     struct HardwareFacts = HARDWARE_REVISIONS {

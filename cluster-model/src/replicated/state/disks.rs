@@ -89,6 +89,12 @@ pub struct Volume {
     /// The nodes that have lost their direct path to the server.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub redirected: BTreeMap<NodeId, Redirect>,
+    /// An administrator has declared that its write cache survives a power failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_protected_cache: bool,
+    /// `None` until it has been tested at its current address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub risks: Option<super::VolumeRisks>,
 }
 
 /// A temporary route to a volume's server through another node.

@@ -68,8 +68,10 @@ impl RemotesService {
             .await
             .map_err(refused)?
             .lent;
-        let settle =
-            |authority: &str| Security::settle(user_text::volume::url(&request.url), authority);
+        let settle = |authority: &str| {
+            Security::settle(user_text::volume::url(&request.url), authority)
+                .map(|it| it.at_level(state.level))
+        };
         // The owner's CA is the default. A URL with `tls=off` contradicts it, and is used as it is.
         let without_options = |url: &str| url.split('?').next().unwrap_or(url).to_owned();
         let inherited = lent
@@ -142,6 +144,8 @@ impl RemotesService {
             size_bytes: probe.size_bytes,
             tls_ca: security.authority,
             redirected: Default::default(),
+            has_protected_cache: false,
+            risks: None,
         };
         if !request.dry_run {
             let command = RemoteCommand::Borrow {
@@ -158,6 +162,9 @@ impl RemotesService {
                 }
                 self.admin
                     .record_servers(&change, id, &request.served_by)
+                    .await?;
+                self.admin
+                    .record_cache(&change, id, request.protected_cache)
                     .await?;
             }
         }

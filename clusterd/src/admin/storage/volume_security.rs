@@ -1,7 +1,8 @@
 //! Derives a volume's transport security from its URL and CA, and the warnings that `volume add` prints.
 
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use storage_disk::tls::{ClientTls, ClientTlsError};
-use storage_disk::volume::{NfsTls, VolumeAddress};
+use storage_disk::volume::{NfsTls, SessionUrl, VolumeAddress};
 
 /// The security settings to record for a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl Security {
         let tls = ClientTls::of_volume(&parsed.clone().into(), authority)?;
         let (url, uses_probed_url) = match &parsed {
             // The broker finds the server of a share or pool by one spelling.
-            VolumeAddress::Session(session) => (session.to_string(), true),
+            VolumeAddress::Session(session) => (session.clone().with_defaults().to_string(), true),
             VolumeAddress::Lun(_) | VolumeAddress::Device(_) => (url, true),
             VolumeAddress::Nfs(_) | VolumeAddress::Directory(_) => (url, false),
         };
@@ -57,6 +58,18 @@ impl Security {
             is_nfs,
             uses_probed_url,
         })
+    }
+
+    /// Leaves out `encrypt=off` while nodes of an earlier release, which cannot read it, may belong to the cluster. The
+    /// share is then encrypted only if its server can.
+    pub(in crate::admin) fn at_level(mut self, level: u32) -> Security {
+        if let Ok(VolumeAddress::Session(SessionUrl::Smb(mut url))) = self.url.parse()
+            && level < SAFE_DEFAULTS
+        {
+            url.encrypts = url.encrypts.filter(|is_on| *is_on);
+            self.url = SessionUrl::Smb(url).to_string();
+        }
+        self
     }
 
     /// Whether the URL disables TLS.

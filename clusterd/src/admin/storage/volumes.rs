@@ -10,6 +10,7 @@ pub(in crate::admin) mod maintenance;
 mod nodes;
 mod probe;
 pub(in crate::admin) mod record_writer;
+mod risks;
 mod stored_snapshots;
 
 use std::collections::BTreeSet;
@@ -21,7 +22,7 @@ use proto::admin::{
     Done, LeaseListReply, LeaseListRequest, VolumeAddRequest, VolumeCheckRequest, VolumeListReply,
     VolumeListRequest, VolumeRemoveRequest, VolumeState, VolumeView,
 };
-use proto::broker::{AdoptVolumeRequest, ProbeVolumeRequest, VolumeProbe};
+use proto::broker::{AdoptVolumeRequest, ProbeVolumeRequest, TestRisksRequest, VolumeProbe};
 use tonic::{Code, Status};
 
 pub(in crate::admin) use self::probe::check_probe;
@@ -61,6 +62,8 @@ impl AdminService {
                 return Ok(VolumeView::default());
             };
             self.record_servers(&change, id, &request.served_by).await?;
+            self.record_cache(&change, id, request.protected_cache)
+                .await?;
             return Ok(views::volume(&self.state(), volume));
         }
         let volume_name = name(&request.name)?;
@@ -84,7 +87,8 @@ impl AdminService {
             ));
         }
         let security = Security::settle(user_text::volume::url(&request.url), &request.tls_ca)
-            .map_err(|error| invalid(error.to_string()))?;
+            .map_err(|error| invalid(error.to_string()))?
+            .at_level(state.level);
         if request.mount_in_clear && security.authority.is_none() {
             return Err(invalid(
                 "mount-in-clear requires TLS (`--tls-ca`); without TLS, all traffic is already unencrypted",
@@ -111,6 +115,10 @@ impl AdminService {
         if luns::parse(&security.url).is_some() {
             luns::check_new(&state, self.here()?.1, &probe)?;
         }
+        // A volume whose nodes have all left may be added again as it was.
+        if taken.is_none() {
+            luns::check_identity(&probe.url)?;
+        }
         let url = if request.mount_in_clear || security.uses_probed_url {
             probe.url.clone()
         } else {
@@ -130,16 +138,17 @@ impl AdminService {
         if request.dry_run {
             return Ok(self.with_new_key(view).await);
         }
+        let storage = proto::broker::Volume {
+            url: url.clone(),
+            cluster_id: cluster.id.clone(),
+            broker_uid: cluster.broker_uid,
+            fence_class: String::new(),
+            tls_ca,
+            relay: None,
+        };
         let adopted = broker
             .adopt_volume(AdoptVolumeRequest {
-                volume: Some(proto::broker::Volume {
-                    url: url.clone(),
-                    cluster_id: cluster.id.clone(),
-                    broker_uid: cluster.broker_uid,
-                    fence_class: String::new(),
-                    tls_ca,
-                    relay: None,
-                }),
+                volume: Some(storage.clone()),
                 volume_uuid: uuid::Uuid::new_v4().to_string(),
                 swaps: 0,
             })
@@ -162,6 +171,12 @@ impl AdminService {
                 ),
             )
         })?;
+        let test = TestRisksRequest {
+            volume: Some(storage),
+            volume_uuid: adopted.volume_uuid.clone(),
+            tests_flushes: !request.protected_cache,
+        };
+        let risks = self.check_new_volume(&url, test).await?;
         let command = Command::AddVolume {
             name: volume_name.clone(),
             url,
@@ -179,6 +194,9 @@ impl AdminService {
         let report = match outcome {
             Outcome::Volume(id) => {
                 self.record_servers(&change, id, &request.served_by).await?;
+                self.record_cache(&change, id, request.protected_cache)
+                    .await?;
+                self.record_risks(id, risks).await;
                 self.finish_lun(&change, id, adopted.report).await?
             }
             _ => adopted.report,
@@ -201,7 +219,7 @@ impl AdminService {
         Ok(self.with_new_key(view).await)
     }
 
-    /// Retests a volume's fence.
+    /// Retests a volume's fence, flushes and encryption.
     pub(in crate::admin) async fn volume_check(
         &self,
         principal: &Principal,
@@ -225,6 +243,7 @@ impl AdminService {
         let broker = self.backend.broker()?;
         let tried = certify(&broker, &state, volume, swaps).await;
         let tried = tried.map_err(|error| broker_failed(&error))?;
+        let risks = self.check_risks(volume, !request.dry_run).await?;
         let mut volume = volume.clone();
         if let Some(Command::CertifyVolume {
             fence, settle_ms, ..
@@ -237,7 +256,10 @@ impl AdminService {
         }
         let (state, volume) = (self.state(), &volume);
         Ok(VolumeView {
-            report: tried.report + &connection_limits::report(&state, &volume.url),
+            report: tried.report.trim_end().to_owned()
+                + "\n"
+                + &risks
+                + &connection_limits::report(&state, &volume.url),
             ..views::volume(&state, volume)
         })
     }

@@ -105,6 +105,22 @@ impl Broker {
         }
     }
 
+    /// Tests an adopted volume's flushes and encryption.
+    pub(crate) async fn test_risks(
+        &self,
+        request: wire::TestRisksRequest,
+    ) -> Result<cluster_model::VolumeRisks, BrokerError> {
+        self.ensure().await?;
+        let found = self.call("test the volume", ADOPT_TIMEOUT, |mut client| async move {
+            client.test_risks(request).await
+        });
+        let found = found.await?;
+        Ok(cluster_model::VolumeRisks {
+            ignores_flushes: found.ignores_flushes,
+            lacks_encryption: found.lacks_encryption,
+        })
+    }
+
     /// Makes a volume this cluster's and certifies its fence.
     pub async fn adopt_volume(
         &self,

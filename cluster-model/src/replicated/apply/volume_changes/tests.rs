@@ -28,3 +28,40 @@ fn only_a_node_that_does_not_use_a_volume_loses_it() {
     world.state.level = 4;
     assert!(world.state.may_write(&attach(volume, &[])).is_err());
 }
+
+#[test]
+fn an_upgraded_volume_is_tested_once_and_alerts_until_it_is_declared_safe() {
+    let mut world = World::new(3, 1_024);
+    let volume = world.volume();
+    let testers = |world: &World| {
+        let tests = |node: &u64| world.state.untested_volumes(NodeId(*node)).count() > 0;
+        Vec::from_iter((1..=3).filter(tests))
+    };
+    let alerts = |world: &World| {
+        let volume = &world.state.volumes[&volume];
+        let alerts = volume.risk_alerts(volume.risks.unwrap_or_default());
+        Vec::from_iter(alerts.into_iter().map(|(kind, _)| kind))
+    };
+    let change = |change| Command::Volume { volume, change };
+    world.state.level = 5;
+    assert!(testers(&world).is_empty());
+    world.state.level = 6;
+    assert_eq!(testers(&world), [1]);
+
+    let risks = crate::VolumeRisks {
+        ignores_flushes: true,
+        lacks_encryption: true,
+    };
+    world.done(change(VolumeChange::RisksTested { risks }));
+    assert!(testers(&world).is_empty());
+    assert_eq!(
+        alerts(&world),
+        ["volume-ignores-flushes", "volume-unencrypted"]
+    );
+    world.done(change(VolumeChange::SetCache { is_protected: true }));
+    assert_eq!(alerts(&world), ["volume-unencrypted"]);
+    world.done(change(VolumeChange::SetCache {
+        is_protected: false,
+    }));
+    assert_eq!(testers(&world), [1]);
+}

@@ -40,6 +40,9 @@ impl AdminService {
             }
             return Ok(views::volume(&state, known));
         }
+        if request.protected_cache.is_some() {
+            return self.declare_cache(&change, known, request).await;
+        }
         if request.external || !request.served_by.is_empty() {
             return self.set_servers(&change, known, request).await;
         }
@@ -52,8 +55,10 @@ impl AdminService {
         if request.url.is_empty() {
             return self.replace_credentials(&change, known, request).await;
         }
-        let security = new_security(known, &request)?;
-        if security.url == known.url && request.credentials.is_some() {
+        let security = new_security(known, &request)?.at_level(state.level);
+        let is_same =
+            security.url == known.url || user_text::volume::url(&request.url) == known.url;
+        if is_same && request.credentials.is_some() {
             return self.replace_credentials(&change, known, request).await;
         }
         let relocatable = state.check_new_address(known, &security.url);

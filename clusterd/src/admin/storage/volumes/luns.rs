@@ -89,6 +89,23 @@ pub(super) fn check_new(
     }
 }
 
+/// Refuses a `dev:` volume that only its size identifies, because its path could later lead to another device of that size.
+pub(super) fn check_identity(url: &str) -> Result<(), Status> {
+    let is_size = |id: &str| {
+        id.strip_prefix("size-")
+            .is_some_and(|it| it.parse::<u64>().is_ok())
+    };
+    match device_of(url) {
+        Some(DeviceUrl {
+            path, id: Some(id), ..
+        }) if is_size(&id) => Err(refuse(format!(
+            "cannot add {}: the device has no WWN or serial number, so Baton could mistake another device for it; give it a serial number, or use an LVM volume on it",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Refuses a `dev:` volume that asks for a fence which its array lacks.
 pub(super) fn check_fence(url: &str, adopted: &AdoptVolumeReply) -> Result<(), Status> {
     let is_fenced = adopted.fence_class == FenceClass::Reservation.as_str();
@@ -213,5 +230,16 @@ impl AdminService {
             self.propose(&change, command).await?;
         }
         Ok(tried.report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_device_needs_more_than_its_size_as_an_identity() {
+        let accepts =
+            |options: &str| super::check_identity(&format!("dev:/dev/vdb?{options}")).is_ok();
+        assert!(!accepts("id=size-1048576") && !accepts("id=size-1048576&fence=scsi-pr"));
+        assert!(accepts("id=size-1048576-serial-A1") && accepts("id=naa.6001405f3a"));
     }
 }
