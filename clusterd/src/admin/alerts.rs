@@ -15,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 48] = [
+pub const KINDS: [&str; 50] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-verify-failed",
@@ -62,7 +62,9 @@ pub const KINDS: [&str; 48] = [
     "vhost-net-missing",
     "vm-backup-failed",
     "vm-backup-overdue",
+    "volume-ignores-flushes",
     "volume-silent",
+    "volume-unencrypted",
     "votes-needed",
 ];
 
