@@ -52,7 +52,7 @@ if [ "$scenario" = softdog ]; then
   exit
 fi
 mkdir -m 1777 /run/shared
-clusterctl volume add shared dir:/run/shared
+clusterctl volume add shared dir:/run/shared --protected-cache
 # A paused VM arms the watchdog too, and needs no emulated CPU time.
 clusterctl vm create db --self-check --memory 32 --disk shared:16MiB --no-start
 clusterctl vm start db --on n1

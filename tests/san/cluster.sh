@@ -22,7 +22,7 @@ wait_for() {
 }
 
 # ctl ARGUMENT… calls clusterctl on node $VIA (default: n1).
-ctl() { clusterctl --server "$CLUSTER/${VIA:-n1}/clusterd.sock" --yes --timeout "${PATIENCE:-120}s" "$@"; }
+ctl() { CLUSTERCTL_PROTECTED_CACHE=true clusterctl --server "$CLUSTER/${VIA:-n1}/clusterd.sock" --yes --timeout "${PATIENCE:-120}s" "$@"; }
 
 # ctl_is FILTER ARGUMENT… succeeds if the jq filter is true for the command's JSON output, which it prints otherwise.
 ctl_is() {

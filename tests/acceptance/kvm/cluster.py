@@ -40,7 +40,7 @@ class Cluster:
         self.host.run(f"ip netns exec n2 {HOST_SCRIPT} daemon n2 join {token}")
         self._wait_for_nodes()
         start_nfs_server(int(self.host.run(f"{_CLUSTERCTL} volume uid 2>/dev/null")))
-        volume = self.run(f"volume add {VOLUME} nfs://{DRIVER_ADDRESS}{EXPORT}")
+        volume = self.run(f"volume add {VOLUME} nfs://{DRIVER_ADDRESS}{EXPORT} --protected-cache")
         check(volume["fence_class"] == "gid-token", f"the volume does not fence: {volume}")
 
     def run(self, arguments: str) -> Any:

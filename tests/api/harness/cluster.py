@@ -67,6 +67,7 @@ class Cluster:
             **{name: value for name, value in os.environ.items() if not name.startswith("CLUSTERCTL_")},
             "XDG_CONFIG_HOME": str(directory / "config"),
             "BATON_CONFIG": str(self.config_file),
+            "CLUSTERCTL_PROTECTED_CACHE": "true",
             **environment,
         }
 

@@ -37,7 +37,7 @@ install_and_upgrade() {
   clusterctl cluster init lab --loopback >/dev/null
   wait_for is_up
   mkdir /srv/vms
-  clusterctl volume add local dir:/srv/vms
+  CLUSTERCTL_PROTECTED_CACHE=true clusterctl volume add local dir:/srv/vms
   clusterctl image import /mnt/guest.img
   clusterctl vm create db --firmware bios --memory 64 --disk local:16MiB:guest
   wait_for counted 1 0

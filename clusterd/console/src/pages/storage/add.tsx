@@ -20,6 +20,7 @@ export function AddVolumeDialog() {
     served_by: [] as string[],
     tls_ca: "",
     mount_in_clear: false,
+    protected_cache: false,
     remote: "",
   });
   const { fields, credentials, flags } = useCredentials(values.url);
@@ -39,6 +40,7 @@ export function AddVolumeDialog() {
     "served-by": body.served_by.join(),
     "tls-ca": tls_ca && "ca.pem",
     "mount-in-clear": body.mount_in_clear,
+    "protected-cache": body.protected_cache,
     "shared-by": remote,
   });
 
@@ -64,6 +66,11 @@ export function AddVolumeDialog() {
         hint="If none is selected, all nodes can."
         options={nodeNames}
         {...field("nodes")}
+      />
+      <CheckField
+        label="Protected write cache"
+        hint="A battery or capacitors protect it. Otherwise, storage whose flushes are too fast to be real is refused."
+        {...field("protected_cache")}
       />
       <Advanced>
         {namesServers && <ChoicesField {...SERVERS_FIELD} options={nodeNames} {...field("served_by")} />}
