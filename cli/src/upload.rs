@@ -215,6 +215,7 @@ pub(crate) async fn delete_disks(c: &Context, connection: &mut Connection, disks
         let request = ImageDeleteRequest {
             change: c.change_of(&format!("gone-{}", disk.path)),
             name: disk.name.clone(),
+            purge: false,
         };
         if let Err(status) = connection.api.image_delete(request).await {
             eprintln!(

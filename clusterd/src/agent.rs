@@ -85,7 +85,7 @@ pub(crate) async fn run_with_san(context: AgentContext, san: San) {
         tasks: JoinSet::new(),
         ended: ended_tx,
     };
-    let moves = space::watch_moves(context.log.clone(), context.host.clone());
+    let moves = space::watch_moves(context.clone());
     agent.tasks.spawn(moves);
     let mut state = context.log.raft.state();
     let mut table = context.host.monitors.table();

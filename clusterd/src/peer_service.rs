@@ -12,11 +12,12 @@ use proto::peer::{
     AccountKeyReply, AccountKeyRequest, AnnounceReply, AnnounceRequest, HeartbeatReply,
     HeartbeatRequest, HostFactsReply, HostFactsRequest, IssuingKeyReply, IssuingKeyRequest,
     JoinCheckReply, JoinCheckRequest, JoinReply, JoinRequest, LetThroughReply, LetThroughRequest,
-    LinkTestReply, LinkTestRequest, LogEndReply, LogEndRequest, ObservedReply, ObservedRequest,
-    PingReply, PingRequest, PrepareIncomingReply, PrepareIncomingRequest, ProposeReply,
-    ProposeRequest, ReadIndexReply, ReadIndexRequest, RelayCephReply, RelayCephRequest, RenewReply,
-    RenewRequest, ShareLoadReply, ShareLoadRequest, SourceProgressReply, SourceProgressRequest,
-    StorageHeartbeatReply, StorageHeartbeatRequest,
+    LinkTestReply, LinkTestRequest, LogEndReply, LogEndRequest, MeasureVolumeReply,
+    MeasureVolumeRequest, ObservedReply, ObservedRequest, PingReply, PingRequest,
+    PrepareIncomingReply, PrepareIncomingRequest, ProposeReply, ProposeRequest, ReadIndexReply,
+    ReadIndexRequest, RelayCephReply, RelayCephRequest, RenewReply, RenewRequest, ShareLoadReply,
+    ShareLoadRequest, SourceProgressReply, SourceProgressRequest, StorageHeartbeatReply,
+    StorageHeartbeatRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -28,7 +29,7 @@ use crate::identity::Identity;
 use crate::lease::{announcement, leader};
 use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential, MESSAGE_BYTES_MAX};
-use crate::{check, load, trust};
+use crate::{check, load, remote, trust};
 
 /// A working leader confirms its quorum within this time.
 const LED_WITHIN: Duration = Duration::from_secs(2);
@@ -102,6 +103,7 @@ crate::grpc_methods::unary_service! {
     ping(PingRequest) -> PingReply;
     share_load(ShareLoadRequest) -> ShareLoadReply;
     link_test(LinkTestRequest) -> LinkTestReply;
+    measure_volume(MeasureVolumeRequest) -> MeasureVolumeReply;
     storage_heartbeat(StorageHeartbeatRequest) -> StorageHeartbeatReply;
     relay_ceph(RelayCephRequest) -> RelayCephReply;
     observed(ObservedRequest) -> ObservedReply;
@@ -339,6 +341,20 @@ impl PeerService {
         _: Request<LinkTestRequest>,
     ) -> Result<Response<LinkTestReply>, Status> {
         Ok(Response::new(LinkTestReply {}))
+    }
+
+    async fn measure_volume(
+        &self,
+        request: Request<MeasureVolumeRequest>,
+    ) -> Result<Response<MeasureVolumeReply>, Status> {
+        let member = self.member()?;
+        if !matches!(caller(&request)?.shown, Credential::Node(_)) {
+            return Err(Status::permission_denied(
+                "only a node may measure a volume",
+            ));
+        }
+        let reply = remote::space::measure_here(&member, request.get_ref()).await;
+        Ok(Response::new(reply))
     }
 
     async fn storage_heartbeat(

@@ -4,3 +4,4 @@ pub(crate) mod client;
 pub(crate) mod driver;
 pub(crate) mod files;
 pub(crate) mod keys;
+pub(crate) mod space;

@@ -24,7 +24,7 @@ use crate::log::CommandError;
 use crate::member::{Member, NodeHandle};
 use crate::net::{Caller, Credential};
 use crate::remote::client::exchange;
-use crate::remote::{files, keys};
+use crate::remote::{files, keys, space};
 use crate::replica;
 
 /// The largest identity that a caller without a certificate can have parsed.
@@ -110,6 +110,11 @@ async fn respond(
             effect()
         }
     };
+    if command.is_ok()
+        && let Err(shortage) = space::check(member, cluster, &request).await
+    {
+        return Ok(remote::Response::Refused(shortage.to_string()));
+    }
     let [before, after] = match request {
         remote::Request::Offer(_) => ["remote.before_prepare", "remote.after_prepare"],
         remote::Request::Commit { .. } => ["remote.before_commit", "remote.after_commit"],

@@ -99,7 +99,7 @@ impl TestCluster {
                 freeze_ms: Some(timing.freeze_ms),
                 lost_ms: Some(timing.lost_ms),
                 downtime_max_ms: Some(timing.downtime_max_ms),
-                trash_retention_s: (!setup.trash).then_some(0),
+                trash_retention_s: (!setup.trash).then_some(1),
                 ..Settings::default()
             }),
             relay: setup.relay.then_some([127, second + 1, third]),

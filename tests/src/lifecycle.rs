@@ -170,7 +170,7 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
     if options.recovery {
         world.cluster.add_directory(SPARE_VOLUME, None)?;
         if !world.features.file_records {
-            let actions = ["lose-record", "move-image", "change-settings"];
+            let actions = ["lose-record", "move-image"];
             skip(&mut world, &actions, "this build has no file records");
         }
     }

@@ -67,6 +67,9 @@ Examples:
     Delete {
         /// The image's name.
         name: String,
+        /// Delete it permanently. Without this, a deletion that the trash cannot keep is refused. Administrators only.
+        #[arg(long)]
+        purge: bool,
     },
 }
 
@@ -117,13 +120,19 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 }
             }
         }
-        Command::Delete { name } => {
-            if !output::confirm(c.yes, &format!("Delete image {name}?"))? {
+        Command::Delete { name, purge } => {
+            let verb = if purge {
+                "Permanently delete"
+            } else {
+                "Delete"
+            };
+            if !output::confirm(c.yes, &format!("{verb} image {name}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
             let request = ImageDeleteRequest {
                 change: c.change(),
                 name: name.clone(),
+                purge,
             };
             let mut connection = c.connect().await?;
             let done = connection.api.image_delete(request).await?.into_inner();
@@ -133,7 +142,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             .await
             {
                 Some(time) => format!(
-                    "✔ image {name} stays in the trash for up to {time}; see: clusterctl volume trash list"
+                    "✔ image {name} stays in the trash for {time}; see: clusterctl volume trash list"
                 ),
                 None => format!("✔ image {name} is being deleted"),
             };

@@ -117,12 +117,15 @@ Examples:
         /// The file's name, from `volume files`.
         file: String,
     },
-    /// Delete a file that belongs to no VM. A disk goes to the trash, if the cluster has one.
+    /// Delete a file that belongs to no VM. A disk goes to the trash.
     DeleteFile {
         /// The volume's name.
         volume: String,
         /// The file's name, from `volume files`.
         file: String,
+        /// Delete it permanently. Without this, a deletion that the trash cannot keep is refused.
+        #[arg(long)]
+        purge: bool,
     },
     /// Remove a volume that no VM uses. The files on the volume are kept, including those in its trash.
     Remove {
@@ -363,20 +366,29 @@ pub(crate) async fn run_with(
             }
         }
         Command::Adopt { volume, file } => {
-            keep_or_delete(c, &mut connection, &volume, &file, true).await?;
+            keep_or_delete(c, &mut connection, &volume, &file, (true, false)).await?;
             if c.output == Format::Table {
                 output::text(trash::retained_text(&mut connection, &volume, &file).await)?;
             }
         }
-        Command::DeleteFile { volume, file } => {
-            if !output::confirm(c.yes, &format!("Delete {file} on {volume}?"))? {
+        Command::DeleteFile {
+            volume,
+            file,
+            purge,
+        } => {
+            let verb = if purge {
+                "Permanently delete"
+            } else {
+                "Delete"
+            };
+            if !output::confirm(c.yes, &format!("{verb} {file} on {volume}?"))? {
                 return Ok(ExitCode::FAILURE);
             }
-            keep_or_delete(c, &mut connection, &volume, &file, false).await?;
+            keep_or_delete(c, &mut connection, &volume, &file, (false, purge)).await?;
             if c.output == Format::Table {
                 let is_it = |it: &TrashedFile| it.volume == volume && it.path == file;
                 output::text(match trash::time_left(&mut connection, is_it).await {
-                    Some(time) => format!("✔ {file} is in the trash of {volume} for up to {time}"),
+                    Some(time) => format!("✔ {file} is in the trash of {volume} for {time}"),
                     None => format!("✔ {file} is being deleted from {volume}"),
                 })?;
             }
@@ -408,13 +420,14 @@ async fn keep_or_delete(
     connection: &mut Connection,
     volume: &str,
     file: &str,
-    keep: bool,
+    (keep, purge): (bool, bool),
 ) -> Result<(), CliError> {
     let request = VolumeFileLeaveRequest {
         change: c.change(),
         volume: volume.to_owned(),
         path: file.to_owned(),
         keep,
+        purge,
     };
     let done = connection.api.volume_file_leave(request).await?;
     match c.output {

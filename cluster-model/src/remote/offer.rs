@@ -3,6 +3,7 @@
 //! The offer includes the source's newest fencing token, so that the destination can reserve a higher one.
 
 use super::{MoveKey, Offer, OfferedVolume, Target};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{NodeId, VmId};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::settings::HotGuest;
@@ -95,6 +96,7 @@ impl ClusterState {
             paused: vm.wishes.paused,
             balloon_mib: vm.wishes.balloon_mib,
             added: vm.hotplug.added.clone(),
+            used_bytes: Default::default(),
         }
     }
 
@@ -103,7 +105,9 @@ impl ClusterState {
         let (rules, schedules) = self.policies_of(vm);
         let rules = rules.into_iter().map(|name| {
             let mut rule = self.rules[name].clone();
-            if !rule.forget(vm.id) {
+            if self.level >= SAFE_DEFAULTS {
+                format!("rule {name} stays behind, and applies again if the VM returns")
+            } else if !rule.forget(vm.id) {
                 format!("rule {name} will be removed, because it has no effect without this VM; set it again if the VM returns")
             } else if rule.terms().covers(vm.id, &vm.spec.tags) {
                 format!("rule {name} stays behind")

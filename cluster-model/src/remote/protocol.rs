@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ClusterIdentity, Decision, ExportState, Load, MoveKey, Offer, PeerNode, Placement, Prepared,
-    Receipt, Received, RemoteCommand, Request, Response, Share, SharedVolume, Status,
+    Receipt, Received, RemoteCommand, ReplicaRequest, Request, Response, Share, SharedVolume,
+    Status,
 };
 use crate::feature_levels::COMPARED_RECORDS;
-use crate::ids::{LogIndex, MigrationId, NodeId};
+use crate::ids::{LogIndex, MigrationId, NodeId, VolumeId};
 use crate::replicated::apply::remotes::printable;
 use crate::replicated::command::Command;
 use crate::replicated::rejection::Rejection;
@@ -410,6 +411,50 @@ fn prepared(state: &ClusterState, cluster: &str, key: MoveKey) -> Option<Prepare
     })
 }
 
+/// Returns the data that the VM of a request would add to each volume. The caller checks that it fits.
+pub fn arriving_bytes(
+    state: &ClusterState,
+    cluster: &str,
+    request: &Request,
+) -> BTreeMap<VolumeId, u64> {
+    let mut volumes = BTreeMap::<VolumeId, u64>::new();
+    let offer = match request {
+        Request::Offer(offer) if state.remotes.import(cluster, offer.key).is_some() => {
+            return volumes;
+        }
+        Request::Offer(offer)
+        | Request::Check(offer)
+        | Request::Replica(ReplicaRequest::Check(offer)) => offer,
+        _ => return volumes,
+    };
+    let (index, (stored, _)) = (LogIndex(state.applied.0 + 1), for_the_log(offer));
+    // The answer reports an offer that is unacceptable for another reason.
+    let Ok(arrival) = state.plan_arrival(index, cluster, &stored, None) else {
+        return volumes;
+    };
+    for file in arrival.vm.files() {
+        if let Some(source) = arrival.sources.get(&file.id) {
+            let used_bytes = offer.used_bytes.get(source).copied().unwrap_or(0);
+            let total = volumes.entry(file.volume).or_default();
+            *total = total.saturating_add(used_bytes.min(file.size_bytes));
+        }
+    }
+    volumes
+}
+
+/// Returns an offer as the log stores it, and whether it named a witness file.
+fn for_the_log(offer: &Offer) -> (Offer, bool) {
+    let mut offer = offer.clone();
+    offer.used_bytes.clear();
+    // A monitor writes to the witness file, but a remote may only read host files. Removing the path before the
+    // proposal also protects clusters at levels whose `apply` is frozen.
+    let mut had_witness = false;
+    for spec in std::iter::once(&mut offer.spec).chain(&mut offer.pending) {
+        had_witness |= spec.witness.take().is_some();
+    }
+    (offer, had_witness)
+}
+
 /// Chooses the node for an offered VM, and applies admission control.
 fn place(
     state: &ClusterState,
@@ -418,13 +463,7 @@ fn place(
     ticket: &str,
 ) -> Result<(Command, Placement), Response> {
     let index = LogIndex(state.applied.0 + 1);
-    // A monitor writes to the witness file, but a remote may only read host files. Removing the path before the
-    // proposal also protects clusters at levels whose `apply` is frozen.
-    let mut offer = offer.clone();
-    let mut had_witness = false;
-    for spec in std::iter::once(&mut offer.spec).chain(&mut offer.pending) {
-        had_witness |= spec.witness.take().is_some();
-    }
+    let (offer, had_witness) = for_the_log(offer);
     let arrival = state.plan_arrival(index, cluster, &offer, None);
     let mut arrival = arrival.map_err(|rejection| refusal(state, &rejection))?;
     if had_witness {

@@ -542,6 +542,7 @@ fn departure_says_what_becomes_of_each_rule() {
 
     let Scene { mut a, web, .. } = scene();
     let [db, app] = [101, 102].map(VmId);
+    a.state.level = 5;
     a.state.vms.get_mut(&web).unwrap().spec.tags = [name("shop")].into();
     for (vms, tags, expected) in [
         (vec![web, db], vec![], "rule apart will be removed, "),

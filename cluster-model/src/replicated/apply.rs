@@ -47,6 +47,7 @@ mod recover;
 pub(crate) mod remotes;
 mod replacement;
 mod replicas;
+mod rule_members;
 mod safe_defaults;
 mod scheduling;
 mod settings;

@@ -342,7 +342,7 @@ impl Settings {
             cluster_fallbacks: true,
             uplink_wait_s: 30,
             balance_auto: true,
-            trash_retention_s: 3 * 86_400,
+            trash_retention_s: crate::replicated::state::trash::DEFAULT_RETENTION_S,
             restrict_teams: true,
             ..self
         }

@@ -98,7 +98,7 @@ pub use self::qemu_config::{
 };
 pub use self::quotas::{Quota, QuotaUsage};
 use self::remotes::Remotes;
-pub use self::rules::{GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
+pub use self::rules::{AbsentMember, GeneralRule, Labels, Rule, RuleEffect, RuleTerms};
 pub use self::san::{FcAdapter, InvalidSanName, PassedLun, San, VirtualPort, Wwid, Wwn, WwpnSet};
 pub use self::scheduling::{
     BootTimes, ClusterShutdown, Disarmed, Displaced, DrainStrategy, FAULT_DOMAIN, FailoverReport,

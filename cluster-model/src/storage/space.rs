@@ -1,11 +1,13 @@
 //! Decides whether a copy fits on a volume, without pausing its guests or emptying its trash.
 
 use super::trash;
-use crate::ids::{MigrationId, Name, VmId, VolumeId};
+use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
 use crate::replicated::state::operations::{ImageSource, SourceFiles, Task};
-use crate::replicated::state::{ClusterState, Disk, DiskSource, DiskSpec, ImageChange};
+use crate::replicated::state::{
+    ClusterState, Disk, DiskSource, DiskSpec, ImageChange, Liveness, Node, NodeRole,
+};
 
 /// More than a copy writes between two checks.
 const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
@@ -13,7 +15,7 @@ const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// A copy that does not fit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough space on volume {volume}: {free_mib} MiB are free, but {needed_mib} MiB are needed, including {reserve_mib} MiB that stay free for its guests and its trash; enlarge the volume, free space (see: clusterctl volume trash list {volume}), or accept the risk: clusterctl cluster set skip_space_check=true"
+    "not enough space on volume {volume}: {free_mib} MiB are free, but {needed_mib} MiB are needed, including {reserve_mib} MiB that stay free for its guests and its trash; enlarge the volume, or free space (see: clusterctl volume trash list {volume})"
 )]
 pub struct Shortage {
     volume: String,
@@ -46,7 +48,7 @@ pub fn check(
         trash_bytes.min(GUEST_RESERVE_BYTES_MAX) + if has_trash { trash_bytes } else { 0 };
     let needed_bytes = data_bytes.saturating_add(reserve_bytes);
 
-    // Some servers report no size.
+    // Some servers report no size. Only a cluster below level 6 can have the setting.
     if needed_bytes <= free_bytes || size_bytes == 0 || state.settings.skip_space_check {
         return Ok(());
     }
@@ -58,7 +60,16 @@ pub fn check(
     })
 }
 
-/// Lists the copies that a command causes, except those from a backup or a client.
+/// Chooses an online node that reaches a volume, preferably `me`. A witness may see other storage at the same path.
+pub fn measuring_node(state: &ClusterState, volume: VolumeId, me: NodeId) -> Option<&Node> {
+    let volume = state.volumes.get(&volume)?;
+    let able = state.nodes.values().filter(|node| {
+        node.liveness == Liveness::Up && node.role != NodeRole::Witness && volume.reaches(node.id)
+    });
+    able.min_by_key(|node| node.id != me)
+}
+
+/// Lists the copies that a command causes, except those from a backup, a client or another cluster.
 pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
     let demands = match command {
         Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. } => {

@@ -294,6 +294,20 @@ impl Principal {
         }
         Ok(())
     }
+
+    /// Refuses an option that affects other teams, unless the caller is an admin without tags.
+    pub(super) fn require_admin(&self, action: &str) -> Result<(), Status> {
+        let who = self.who();
+        if who.role() >= Some(cluster_model::access::Role::Admin) && who.narrowed_to().is_none() {
+            return Ok(());
+        }
+        let message = format!("only an admin without tags may {action}");
+        Err(super::error::status(
+            tonic::Code::PermissionDenied,
+            "E-DENIED",
+            message,
+        ))
+    }
 }
 
 /// Identifies the caller, and returns its access token if it sent one.

@@ -1,10 +1,10 @@
 //! API calls for volumes, images and disk contents.
 
 pub(super) mod credentials;
+mod deletions;
 pub(super) mod disk_parts;
 mod forwarding;
 pub(super) mod images;
-mod name_reuse;
 pub(super) mod owners;
 pub(super) mod servers;
 mod space;

@@ -22,6 +22,7 @@ pub(super) mod validation;
 
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, GUEST_TIMEOUTS, IDENTITY, TRASH};
 use cluster_model::scheduling::health::impairment;
+use cluster_model::storage::trash::Deletion;
 use cluster_model::{
     Command, Desired, DiskSpec, NodeId, Outcome, TrashCommand, Vm, VmId, VmSpec, VmUuid,
 };
@@ -69,6 +70,7 @@ impl AdminService {
         let vm_name = name(&request.name)?;
         let spec = request.spec.ok_or_else(|| invalid("`spec` is missing"))?;
         let (spec, disks) = self.new_vm(principal, &vm_name, spec, request.start)?;
+        self.await_names(&disks).await;
         let desired = if request.start {
             Desired::Running
         } else {
@@ -81,7 +83,6 @@ impl AdminService {
             desired,
         };
         principal.may_use(&self.state(), &command)?;
-        self.free_names(&change, &command, false).await?;
         if request.start {
             self.admit(&change, std::slice::from_ref(&command)).await?;
         }
@@ -341,6 +342,11 @@ impl AdminService {
             .map_err(|rejection| rejected(&state, &rejection))?;
         require_stopped(&vm)?;
         self.check_sole_owner(&state, &vm).await?;
+        if !request.purge && !request.keep_disks {
+            let deletion = Deletion::of_vm(&state, &vm);
+            self.check_deletion(principal, vm.name.as_str(), deletion)
+                .await?;
+        }
         // A node deletes the files later, once it reaches their volumes.
         let command = match request.purge && state.level >= TRASH {
             _ if request.if_defined.is_some() => {

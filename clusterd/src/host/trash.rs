@@ -1,4 +1,4 @@
-//! Ages the trash, empties it before a volume fills, and fences the lost writers of its files.
+//! Ages the trash, empties it before the guests of a volume run out of space, and fences the lost writers of its files.
 //!
 //! These tasks delete nothing. They propose that files leave the trash, and [`super::leftovers`] deletes them.
 

@@ -16,6 +16,9 @@ pub(super) async fn shortage(attempt: &Attempt) -> Fault {
         let (Ok(operation), state) = (attempt.current(), attempt.member.state()) else {
             continue;
         };
+        if matches!(&operation.task, Task::Restore { options, .. } if options.skips_space_check) {
+            continue;
+        }
         let has_disks = |volume: &_| {
             state
                 .vms

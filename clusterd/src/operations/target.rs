@@ -73,12 +73,12 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// A full volume is worth another attempt as long as its trash can make room.
+    /// A full volume is worth another attempt as long as files on it are being deleted.
     pub(super) fn write_fault(&self, error: io::Error) -> Fault {
         let state = self.attempt.member.state();
         let leftovers = state.leftovers.values();
         let mut unused = leftovers.filter(|file| file.volume == self.file.volume);
-        let frees_space = unused.any(|file| file.trash.is_some() || !file.keep);
+        let frees_space = unused.any(|file| !file.keep);
         match error.kind() {
             io::ErrorKind::StorageFull if frees_space => Fault::Transient(error.to_string()),
             io::ErrorKind::InvalidData => Fault::permanent("E-DAMAGED", error.to_string()),

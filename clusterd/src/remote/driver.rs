@@ -92,10 +92,14 @@ async fn send_once(
     if is_decision {
         failpoint::reach("remote.before_tell").await?;
     }
+    let mut request = outgoing.request.clone();
+    if let Request::Offer(offer) = &mut request {
+        super::space::measure_files(member, offer).await;
+    }
     let state = member.state();
     let response = match owner_conflict(member, &state, outgoing).await {
         Some(why) => Err(why),
-        None => exchange(&member.dialer, &state, &outgoing.cluster, &outgoing.request)
+        None => exchange(&member.dialer, &state, &outgoing.cluster, &request)
             .await
             .map_err(|error| error.to_string()),
     };

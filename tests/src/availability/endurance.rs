@@ -284,10 +284,17 @@ impl Run {
         east.does("-y backup trash empty --volume vol-a").await?;
         for (volume, _) in VOLUMES {
             once_accepted(east, format!("-y volume trash empty {volume}")).await?;
-            once_accepted(east, format!("-y image delete os-{volume}")).await?;
+            once_accepted(east, format!("-y image delete os-{volume} --purge")).await?;
         }
         for cluster in [east, west] {
-            cluster.does("-y cluster set trash_retention_s=0").await?;
+            cluster.does("-y cluster set trash_retention_s=1").await?;
+            let listed = cluster.does("-o json volume trash list").await?;
+            let files: Vec<proto::admin::TrashedFile> = serde_json::from_str(&listed)?;
+            for volume in BTreeSet::from_iter(files.into_iter().map(|it| it.volume)) {
+                cluster
+                    .does(&format!("-y volume trash empty {volume}"))
+                    .await?;
+            }
         }
         Ok(())
     }

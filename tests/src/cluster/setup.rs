@@ -24,7 +24,7 @@ pub struct Setup {
     pub programs: BTreeMap<String, PathBuf>,
     /// Whether the file `clock` in a node's directory shifts its clocks.
     pub clocks: bool,
-    /// Whether deleted disks go to the trash, as in a new cluster, instead of disappearing.
+    /// Whether deleted disks stay in the trash as long as in a new cluster, instead of for one second.
     pub trash: bool,
 }
 

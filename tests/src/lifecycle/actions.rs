@@ -132,7 +132,6 @@ const RECOVERY: &[Action] = &[
     action("reuse-name", 1, World::reuse_file_name),
     action("remove-volume", 1, World::remove_volume),
     action("move-image", 1, World::move_image),
-    action("change-settings", 1, World::change_copy_settings),
 ];
 
 /// The names of all actions.

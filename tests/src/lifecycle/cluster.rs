@@ -108,7 +108,7 @@ impl Cluster {
             change: crate::bad_input::change(),
             // The checks count files. An older release ignores this setting.
             settings: Some(proto::admin::Settings {
-                trash_retention_s: Some(0),
+                trash_retention_s: Some(1),
                 ..Default::default()
             }),
         };

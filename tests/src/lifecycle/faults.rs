@@ -298,7 +298,6 @@ impl World {
         );
         if self.features.file_records {
             let client = &self.cluster.client;
-            client.run("cluster set skip_space_check=false")?;
             let clone = format!("vm clone {vm} {vm}-copy --no-start");
             ensure!(
                 client.is_refused(&clone, "not enough space")?,

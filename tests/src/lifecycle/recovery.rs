@@ -113,7 +113,7 @@ impl World {
             vm.running = false;
             vm.pending.insert(Pending::Recovery);
         }
-        self.set_trash_retention("0")
+        self.shorten_trash()
     }
 
     /// Waits until the volumes describe these VMs and all files, which they do in the background.

@@ -116,7 +116,7 @@ impl World {
         (self.is_disturbed, self.sites.is_paired) = (true, false);
         self.cluster.add_directory(LOCAL_VOLUME, Some(NODES[0]))?;
         self.cluster.wait_until_healthy()?;
-        self.set_trash_retention("0")?;
+        self.shorten_trash()?;
         self.pair()?;
         self.wait_for_comparisons()?;
         self.resolve_moves(inventory)?;

@@ -114,6 +114,8 @@ pub struct Features {
     /// Images are made from VMs, and disks grow and are added despite snapshots.
     pub templates: bool,
     pub trash: bool,
+    /// Snapshots return from the trash with their disks.
+    pub trashed_snapshots: bool,
     /// Restores in place, and encrypted backups.
     pub restore_options: bool,
     /// Volumes describe their images, incomplete disks and snapshots, and copies check the free space.
@@ -167,6 +169,7 @@ impl World {
             backed_disks: client.supports("vm", "unlink")?,
             templates: client.supports("image", "download")?,
             trash: client.supports("volume", "trash")?,
+            trashed_snapshots: client.supports("image delete", "--purge")?,
             restore_options: client.supports("vm restore", "--in-place")?,
             file_records: client.supports("image move", "--volume")?,
         };

@@ -1,6 +1,10 @@
 //! Deleted disks that are restored, expire, or make room on a full volume.
 
+mod arrivals;
+mod promises;
+
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -23,6 +27,21 @@ async fn start(setup: Setup) -> anyhow::Result<TestCluster> {
 async fn trash(cluster: &TestCluster) -> anyhow::Result<Vec<TrashedFile>> {
     let listed = cluster.does("-o json volume trash list").await?;
     Ok(serde_json::from_str(&listed)?)
+}
+
+fn free_bytes(folder: &Path) -> anyhow::Result<usize> {
+    let found = nix::sys::statvfs::statvfs(folder)?;
+    Ok((found.blocks_available() * found.fragment_size()) as usize)
+}
+
+/// Adds the volume `small`, of 32 MiB.
+async fn add_small_volume(cluster: &TestCluster) -> anyhow::Result<(SmallTmpfs, PathBuf)> {
+    let folder = cluster.local.plan.folder.join("small");
+    std::fs::create_dir(&folder)?;
+    let mount = SmallTmpfs::mount(&folder, 32)?;
+    let add = format!("volume add small dir:{} --nodes n1", folder.display());
+    cluster.does(&add).await?;
+    Ok((mount, folder))
 }
 
 async fn wait_until_no_files(cluster: &TestCluster) -> anyhow::Result<()> {
@@ -132,13 +151,7 @@ async fn full_volume_gives_up_its_oldest_trash() -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = start(Setup::default()).await?;
-    let folder = tempfile::tempdir()?;
-    let _small = SmallTmpfs::mount(folder.path(), 32)?;
-    let add = format!(
-        "volume add small dir:{} --nodes n1",
-        folder.path().display()
-    );
-    cluster.does(&add).await?;
+    let (_small, folder) = add_small_volume(&cluster).await?;
     for name in ["older", "newer"] {
         let vm = TestVm {
             volume: "small".into(),
@@ -147,14 +160,18 @@ async fn full_volume_gives_up_its_oldest_trash() -> anyhow::Result<()> {
         };
         cluster.create(&vm).await?;
         cluster.stop(name).await?;
-        std::fs::write(folder.path().join(format!("{name}.raw")), vec![1; 4 << 20])?;
+        std::fs::write(folder.join(format!("{name}.raw")), vec![1; 4 << 20])?;
         cluster.does(&format!("-y vm delete {name}")).await?;
     }
-    let mut filler = std::fs::File::create(folder.path().join(".filler"))?;
-    for _ in 0..23 {
-        filler.write_all(&vec![1; 1 << 20])?;
-    }
-    let is_gone = async || Ok((!folder.path().join("older.raw").exists()).then_some(()));
+    let guest = TestVm {
+        volume: "small".into(),
+        disk_bytes: 1 << 20,
+        ..TestVm::small("guest")
+    };
+    cluster.create(&guest).await?;
+    let mut filler = std::fs::File::create(folder.join(".filler"))?;
+    filler.write_all(&vec![1; free_bytes(&folder)? - (1 << 20)])?;
+    let is_gone = async || Ok((!folder.join("older.raw").exists()).then_some(()));
     wait_until("free space", is_gone).await?;
     cluster.does("volume trash restore --vm newer").await?;
     Ok(())
@@ -279,17 +296,4 @@ async fn restored_cluster_starts_no_vm_from_the_trash() -> anyhow::Result<()> {
         .await?;
     cluster.does("vm set deleted --accept-disks").await?;
     cluster.wait_running("deleted").await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_says_that_the_snapshots_are_lost() -> anyhow::Result<()> {
-    let cluster = start(Setup::default()).await?;
-    cluster.create(&TestVm::small("db")).await?;
-    cluster.does("vm snapshot create db before").await?;
-    cluster.stop("db").await?;
-    let asked = cluster.ctl(&["vm", "delete", "db"]).await?.ended(2)?;
-    ensure!(asked.err.contains("and its snapshots"), "{asked:?}");
-    let deleted = cluster.does("-y vm delete db").await?;
-    ensure!(deleted.contains("but not the snapshots"), "{deleted}");
-    Ok(())
 }

@@ -361,6 +361,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             volume: args.scan.clone(),
             path,
             keep: true,
+            purge: false,
         };
         match connection.api.volume_file_leave(request).await {
             Ok(_) => registered.push(name),
@@ -390,6 +391,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
                     volume: disk.volume.clone(),
                     path: disk.path.clone(),
                     keep: true,
+                    purge: false,
                 };
                 connection.api.volume_file_leave(request).await?;
                 kept.push(format!("{}:{}", disk.volume, disk.path));

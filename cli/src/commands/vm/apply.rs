@@ -74,20 +74,6 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
     if !args.diff && !confirm_removals(c, &plans)? {
         return Ok(ExitCode::FAILURE);
     }
-    let purged: Vec<&str> = plans
-        .iter()
-        .flat_map(|it| &it.dry_run.purged)
-        .map(String::as_str)
-        .collect();
-    if !purged.is_empty() {
-        eprintln!(
-            "warning: reusing a name permanently deletes its file in the trash: {}",
-            purged.join(", ")
-        );
-        if !args.diff && !replacement::ask(c)? {
-            return Ok(ExitCode::FAILURE);
-        }
-    }
     if !is_single {
         return apply_all(c, &mut connection, &args, plans).await;
     }

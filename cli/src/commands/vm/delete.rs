@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{VmDeleteRequest, VmState};
+use proto::admin::{TrashedFile, VmDeleteRequest, VmState};
 
 use super::{changes, find, stop};
 use crate::Context;
@@ -12,7 +12,7 @@ use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PurgeArgs {
-    /// Delete the disks permanently, without using the trash.
+    /// Delete the disks and snapshots permanently. Without this, a deletion that the trash cannot keep is refused.
     #[arg(long, conflicts_with = "keep_disks")]
     pub(super) purge: bool,
 }
@@ -54,15 +54,6 @@ pub(super) async fn run(
                 .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
         )
         .collect();
-    if !purge && !keep_disks && !files.is_empty() {
-        let full = trash::almost_full(&mut connection).await;
-        if let Some(disk) = files.iter().find(|disk| full.contains(&disk.volume)) {
-            eprintln!(
-                "warning: {} is almost full, so the deletion cannot be undone; --keep-disks keeps the files",
-                disk.volume
-            );
-        }
-    }
     let verb = if purge {
         "Permanently delete"
     } else {
@@ -90,13 +81,23 @@ pub(super) async fn run(
             if let Some(time) =
                 trash::time_left(&mut connection, |file| file.deletion == done.log_index).await
             {
-                let except = if has_snapshots {
-                    ", but not the snapshots,"
-                } else {
-                    ""
+                let is_snapshot = |file: &TrashedFile| {
+                    file.deletion == done.log_index && file.reason == "snapshot"
+                };
+                let files = match has_snapshots {
+                    false => "disks",
+                    true if keep_disks => "snapshots",
+                    true if trash::time_left(&mut connection, is_snapshot)
+                        .await
+                        .is_some() =>
+                    {
+                        "disks and snapshots"
+                    }
+                    // A cluster below level 6 deletes them.
+                    true => "disks, but not the snapshots,",
                 };
                 output::text(format!(
-                    "  The disks{except} stay in the trash for up to {time}, or until their file names are reused; to undo: clusterctl volume trash restore --vm {name}"
+                    "  The {files} stay in the trash for {time}; to undo: clusterctl volume trash restore --vm {name}"
                 ))?;
             }
         }

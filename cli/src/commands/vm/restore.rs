@@ -46,6 +46,9 @@ pub struct RestoreArgs {
     /// The key of an encrypted backup. A backup on a volume needs none if the cluster stores its key.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Also use the space that is reserved for guests and the trash. A full volume pauses its guests, and loses its trash. Administrators only.
+    #[arg(long)]
+    skip_space_check: bool,
 }
 
 /// Restores the backup, and waits until the VM is running.
@@ -66,6 +69,7 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
         volume: args.volume.clone().unwrap_or_default(),
         start: !args.no_start,
         in_place: args.in_place,
+        skip_space_check: args.skip_space_check,
         connect: args.connect,
         ..VmRestoreRequest::default()
     };
@@ -114,8 +118,7 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
 /// Asks before a restore in place. `saved_name` is the VM's name in the backup.
 fn confirm(c: &Context, args: &RestoreArgs, saved_name: &str) -> Result<bool, CliError> {
     let name = args.name.as_deref().unwrap_or(saved_name);
-    let question =
-        format!("Replace the disks of {name} with the backup's, and delete its snapshots?");
+    let question = format!("Replace the disks and snapshots of {name} with the backup's disks?");
     Ok(!args.in_place || output::confirm(c.yes, &question)?)
 }
 

@@ -2,10 +2,8 @@
 
 use std::process::ExitCode;
 
-use cluster_model::storage::trash::reserve_bytes;
 use proto::admin::{
     ImageListRequest, TrashEmptyRequest, TrashListRequest, TrashRestoreRequest, TrashedFile,
-    VolumeListRequest, VolumeState,
 };
 
 use crate::Context;
@@ -49,8 +47,8 @@ pub(crate) struct RestoreArgs {
     volume: Option<String>,
     /// The file's name, from `volume trash list`.
     file: Option<String>,
-    /// Recreate this deleted VM, stopped, with its hardware, identity and disks. A VM that was restored in place gets
-    /// its previous disks and hardware back, and loses its snapshots.
+    /// Recreate this deleted VM, stopped, with its hardware, identity, disks, snapshots and rules. A VM that was
+    /// restored in place gets its previous disks, snapshots and hardware back.
     #[arg(long, value_name = "NAME")]
     vm: Option<String>,
     /// Select one of several deleted VMs of that name, by its number in `volume trash list`. Default: the latest.
@@ -81,24 +79,7 @@ pub(crate) async fn time_left(
 ) -> Option<String> {
     let reply = connection.api.trash_list(TrashListRequest::default()).await;
     let file = reply.ok()?.into_inner().files.into_iter().find(is_it)?;
-    let is_kept = !almost_full(connection).await.contains(&file.volume);
-    is_kept.then(|| rounded(file.expires_in_s))
-}
-
-/// Lists the volumes that have too little space to keep their trash.
-pub(crate) async fn almost_full(connection: &mut Connection) -> Vec<String> {
-    let reply = connection
-        .api
-        .volume_list(VolumeListRequest::default())
-        .await;
-    let volumes = reply
-        .map(|it| it.into_inner().volumes)
-        .unwrap_or_default()
-        .into_iter();
-    let full = volumes.filter(|it| {
-        it.state() == VolumeState::Healthy && it.free_bytes < reserve_bytes(it.size_bytes)
-    });
-    full.map(|it| it.name).collect()
+    Some(rounded(file.expires_in_s))
 }
 
 /// Describes a file that was just retained or restored.
@@ -170,7 +151,9 @@ async fn restore(
             .iter()
             .rfind(is_it)
             .is_some_and(|it| it.reason == "disk-replaced");
-        let question = format!("Give {vm} its previous disks back, and delete its snapshots?");
+        let question = format!(
+            "Give {vm} its previous disks back, in place of its current disks and snapshots?"
+        );
         if replaces && !output::confirm(c.yes, &question)? {
             return Ok(ExitCode::FAILURE);
         }

@@ -72,8 +72,8 @@ impl ClusterState {
         emptied.definition(index, (vm, name), (&spec, disks))
     }
 
-    /// Switches a VM to disks that are kept files, and deletes its snapshots and change trackers. Without a trash, the
-    /// replaced disks become kept files. `restore` is the operation that asks. A rejection changes nothing.
+    /// Switches a VM to disks that are kept files. Its snapshots leave with the replaced disks, which become kept files
+    /// in a cluster without a trash. `restore` is the operation that asks. A rejection changes nothing.
     pub(super) fn replace_disks(
         &mut self,
         entry: &mut Entry<'_>,

@@ -16,6 +16,7 @@ impl ClusterState {
         self.settings.storage_leases = true;
         self.scheduling.had_storage_leases = true;
         self.infer_token_creators();
+        self.guarantee_trash();
     }
 
     /// Gives each team without lists those of what its VMs use.

@@ -17,6 +17,13 @@ const RULES_MAX: usize = 10_000;
 impl ClusterState {
     pub(super) fn set_settings(&mut self, entry: &mut Entry<'_>, settings: &Settings) -> Applied {
         settings.validate().map_err(Rejection::BadSettings)?;
+        // The proposer may have read the settings before the upgrade was finalized.
+        if self.level >= crate::feature_levels::SAFE_DEFAULTS
+            && settings.trash_retention_s == 0
+            && self.settings.trash_retention_s > 0
+        {
+            return super::specs::bad("trash_retention_s", text!(TrashRequired));
+        }
         let backup_volume = &settings.backup_volume;
         let known = |volume: &Volume| volume.name.as_str() == backup_volume;
         if !backup_volume.is_empty() && !self.volumes.values().any(known) {
@@ -72,7 +79,8 @@ impl ClusterState {
                     });
                 }
                 let terms = rule.terms();
-                for vm in terms.named_vms() {
+                let absent = &self.scheduling.absent_members;
+                for vm in terms.named_vms().filter(|vm| !absent.contains_key(vm)) {
                     self.vm(vm)?;
                 }
                 for node in terms.nodes {
@@ -105,6 +113,7 @@ impl ClusterState {
                 );
             }
         }
+        self.forget_unnamed_members();
         Ok(Outcome::Nothing)
     }
 }

@@ -31,7 +31,7 @@ use crate::text::text;
 
 impl Vm {
     /// Whether its files may hold unknown data or belong to another VM, so that none of them may be deleted.
-    pub(super) fn has_unverified_files(&self) -> bool {
+    pub(crate) fn has_unverified_files(&self) -> bool {
         self.unheard.is_some() || self.stale.is_some()
     }
 

@@ -1,6 +1,7 @@
 //! Puts disks into the [trash](crate::replicated::state::trash), and deletes them from there.
 
 mod restore;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 
@@ -10,13 +11,13 @@ use std::sync::Arc;
 use super::specs::bad;
 use super::vms::Disposal;
 use super::{Applied, Entry};
-use crate::feature_levels::TEAM_ISOLATION;
+use crate::feature_levels::{SAFE_DEFAULTS, TEAM_ISOLATION};
 use crate::ids::{LogIndex, VmId, VolumeId};
 use crate::replicated::command::TrashCommand;
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
 use crate::replicated::state::fencing::Unfenced;
-use crate::replicated::state::trash::TRASH_FILES_MAX;
+use crate::replicated::state::trash::{DEFAULT_RETENTION_S, TRASH_FILES_MAX};
 use crate::replicated::state::{
     ClusterState, FenceClass, Leftover, OwnershipCause, TrashOrigin, Trashed, Vm,
 };
@@ -71,7 +72,28 @@ impl ClusterState {
     /// Returns the record for files that this entry deletes, or `None` if the cluster has no trash. The setting needs
     /// level 4, so older entries always get `None`.
     pub(super) fn trash_record(&self, entry: &Entry<'_>, origin: TrashOrigin) -> Option<Trashed> {
-        (self.settings.trash_retention_s > 0).then(|| Trashed::new(entry.index, origin))
+        let retention_s = self.settings.trash_retention_s;
+        (retention_s > 0).then(|| Trashed {
+            promised_s: if self.level >= SAFE_DEFAULTS {
+                retention_s
+            } else {
+                0
+            },
+            ..Trashed::new(entry.index, origin)
+        })
+    }
+
+    /// Gives the cluster a trash if it has none, fixes the retention of the files in it, and ends the two settings that
+    /// could empty it or stood in for it.
+    pub(super) fn guarantee_trash(&mut self) {
+        let settings = &mut self.settings;
+        if settings.trash_retention_s == 0 {
+            settings.trash_retention_s = DEFAULT_RETENTION_S;
+        }
+        (settings.full_copies, settings.skip_space_check) = (false, false);
+        for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
+            trashed.promised_s = settings.trash_retention_s;
+        }
     }
 
     pub(super) fn trashed(&self, volume: VolumeId, path: &str) -> Option<&Trashed> {
@@ -84,9 +106,16 @@ impl ClusterState {
         bad("file", text!(FileNotInTrash, path, volume))
     }
 
-    /// Moves the disks that a deleted VM has just left to the trash. Returns whether there were any.
+    /// Moves the disks and snapshots that a deleted VM has just left to the trash. Returns whether any disk went there.
     pub(super) fn trash_disks_of(&mut self, entry: &Entry<'_>, vm: &Vm) -> bool {
+        let snapshots = self.snapshots_to_trash(vm);
         let mut definition = vm.wanted();
+        // Snapshots refer to the disks by their current numbers.
+        if snapshots.is_some()
+            && !(definition.disks.iter().map(|it| it.id)).eq(vm.disks.iter().map(|it| it.id))
+        {
+            (definition.spec, definition.disks) = (vm.spec.clone(), vm.disks.clone());
+        }
         definition.spec.uuid = Some(vm.uuid());
         let origin = TrashOrigin::DeletedVm {
             vm: vm.id,
@@ -95,7 +124,7 @@ impl ClusterState {
         let Some(record) = self.trash_record(entry, origin) else {
             return false;
         };
-        let mut is_trashed = false;
+        let (mut is_trashed, mut unrecorded) = (false, snapshots.clone());
         for disk in vm.disks.iter().filter(|disk| disk.made) {
             let mut record = record.clone();
             if vm.ownership.cause == OwnershipCause::NodeLost {
@@ -103,15 +132,26 @@ impl ClusterState {
                 record.unfenced = self.unfenced_hosts(disk.volume);
             }
             let key = Leftover::key(disk.volume, &disk.path);
-            let Some(file) = self.leftovers.get_mut(&key).filter(|file| !file.keep) else {
+            let Some(file) = self.leftovers.get_mut(&key) else {
                 continue;
             };
+            record.snapshots = unrecorded.take();
+            if file.keep {
+                // A kept disk stays out of the trash, but the snapshots can return only with it.
+                if snapshots.is_some() {
+                    file.retained = Some(Box::new(record));
+                }
+                continue;
+            }
             file.move_to_trash(Some(record));
             is_trashed = true;
             // The file grows before the log records its new size.
             if disk.grows_to.is_some() {
                 self.unmeasured_volumes.insert(disk.volume);
             }
+        }
+        if let Some(snapshots) = snapshots {
+            self.trash_snapshot_files(entry, vm, &snapshots);
         }
         is_trashed
     }
@@ -136,7 +176,9 @@ impl ClusterState {
         let reason = (Severity::Info, text!(TrashEmptiedByUser));
         self.delete_trash(entry, reason, |_, trashed| {
             matches!(trashed.origin,
-                TrashOrigin::MovedDisk { vm: of } | TrashOrigin::DeletedVm { vm: of, .. } if of == vm)
+                TrashOrigin::MovedDisk { vm: of }
+                | TrashOrigin::Snapshot { vm: of }
+                | TrashOrigin::DeletedVm { vm: of, .. } if of == vm)
         });
         Ok(Outcome::Nothing)
     }
@@ -151,8 +193,12 @@ impl ClusterState {
         }
         let retention_s = self.settings.trash_retention_s;
         let reason = (Severity::Info, text!(TrashExpired));
-        self.delete_trash(entry, reason, |_, trashed| trashed.age_s >= retention_s);
-        self.trim_trash(entry);
+        self.delete_trash(entry, reason, |_, trashed| {
+            trashed.time_left_s(retention_s) == 0
+        });
+        if self.level < SAFE_DEFAULTS {
+            self.trim_trash(entry);
+        }
     }
 
     /// Deletes the oldest files of the team that has the most, if there are too many. The files of no team count as one

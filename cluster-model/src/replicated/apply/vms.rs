@@ -154,6 +154,7 @@ impl ClusterState {
             vm.created_at_ms = entry.at_ms;
         }
         self.vms.insert(id, vm);
+        self.rejoin_rules(id);
         self.record_request(id, desired, true);
         self.note(
             entry,
@@ -270,7 +271,7 @@ impl ClusterState {
         let mut is_trashed = false;
         if let Some(gone) = self.forget_vm(vm) {
             self.leave_disks(entry, &gone, keep_disks);
-            is_trashed = disposal == Disposal::Trash && self.trash_disks_of(entry, &gone);
+            is_trashed = disposal != Disposal::Delete && self.trash_disks_of(entry, &gone);
         }
         self.note(
             entry,
@@ -289,7 +290,7 @@ impl ClusterState {
 
     /// Removes a VM's record and what refers to it. Its files are the caller's concern.
     pub(super) fn forget_vm(&mut self, vm: VmId) -> Option<Vm> {
-        self.rules.retain(|_, rule| rule.forget(vm));
+        self.leave_rules(vm);
         self.follow_in_schedules(vm);
         self.scheduling.requested.remove(&vm);
         self.scheduling.stopped_by.remove(&vm);

@@ -198,6 +198,9 @@ pub struct Offer {
     /// The vCPUs and memory that were added to the running guest.
     #[serde(default, skip_serializing_if = "Additions::is_empty")]
     pub added: Additions,
+    /// The space that its files use, as far as the source could measure it. The destination does not store this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub used_bytes: BTreeMap<crate::ids::DiskId, u64>,
 }
 
 /// A volume of the source.

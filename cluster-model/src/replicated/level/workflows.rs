@@ -45,7 +45,7 @@ levels! {
         Use { volume, id } = BACKUP_KEYS,
         Remove { id } = BACKUP_KEYS,
     }
-    struct RestoreOptions = RESTORE_OPTIONS { replaces, key }
+    struct RestoreOptions = RESTORE_OPTIONS { replaces, key, skips_space_check = SAFE_DEFAULTS }
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
         SetLabels { node, set, remove } = SCHEDULER,
@@ -186,6 +186,7 @@ levels! {
         disks, snapshots, volumes, images, cpu, qemu_cpu, qemu_cpu_extras, generation, reverts_to,
         resumes_from, paused, balloon_mib,
         added = COMPUTE,
+        used_bytes = SAFE_DEFAULTS,
     }
     enum Decision { Committed(token) = REMOTES, Aborted(text) = REMOTES, Unknown = REMOTES }
     struct StorageMove = STORAGE_MOVES { volume, in_place = IN_PLACE_MOVES }

@@ -13,7 +13,9 @@ pub(crate) fn members(state: &ClusterState, terms: &RuleTerms<'_>) -> BTreeSet<V
             .filter(|vm| vm.spec.tags.contains(tag))
             .map(|vm| vm.id)
     });
-    terms.named_vms().chain(tagged).collect()
+    let absent = &state.scheduling.absent_members;
+    let named = terms.named_vms().filter(|vm| !absent.contains_key(vm));
+    named.chain(tagged).collect()
 }
 
 /// Whether a rule selects a node, by name or by label.
@@ -58,9 +60,10 @@ pub(super) fn forbidding<'s>(
             with_affinity && !places.is_empty() && !places.contains(&node)
         }
     };
+    let member = state.member_id(vm);
     state.rules.iter().find_map(|(name, rule)| {
         let terms = rule.terms();
-        (!terms.soft && terms.covers(vm.id, &vm.spec.tags) && forbids(&terms)).then_some(name)
+        (!terms.soft && terms.covers(member, &vm.spec.tags) && forbids(&terms)).then_some(name)
     })
 }
 

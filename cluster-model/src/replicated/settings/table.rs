@@ -310,28 +310,13 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     trash_retention_s in Recovery(5) {
         meaning: "How long deleted disks and backups stay in the trash, from which they can be restored.",
-        details: "A change also applies to the disks that are already there. With 0, disks are deleted immediately. In a \
-                  cluster created by an earlier release, it is 0 until you set it.",
+        details: "It must be at least 1. A longer time also applies to the disks that are already there, and a shorter \
+                  one only to later deletions. To bypass the trash, delete with `--purge`.",
+        // Older logs have 0, so `check_retention` refuses that before the proposal.
         allowed: Allowed::Range(0, 31_536_000),
         unit: Some("s"),
-        zero: Some("No trash"),
         title: "Keep deleted disks for",
-        hint: "A volume that is almost full deletes them earlier.",
-    }
-    full_copies in Recovery(6) {
-        meaning: "Whether a disk gets a full copy of its image before its VM starts, unless it is linked.",
-        details: "Otherwise a QEMU guest starts at once, and its disk file is incomplete until it is filled. An upgrade \
-                  turns this on in a cluster without a trash.",
-        allowed: Allowed::Boolean,
-        title: "Copy images before the start",
-        hint: "New VMs start later, but their disk files are always complete.",
-    }
-    skip_space_check in Recovery(7) {
-        meaning: "Whether copies may use the free space that is reserved for guests and for the trash.",
-        details: "Turn it on for an urgent restore, or for storage that compresses or deduplicates.",
-        allowed: Allowed::Boolean,
-        title: "Skip the space check",
-        hint: "A copy can then empty the trash, and pause guests on a full volume.",
+        hint: "They are deleted earlier if running guests need the space.",
     }
     cpu_baseline_intel in Placement(1) {
         meaning: "The CPU of QEMU guests on Intel hosts, unless they set `--cpu-model`.",
@@ -402,6 +387,12 @@ pub const SETTINGS: &[Setting] = settings! {
 pub const RETIRED_SETTINGS: &[Setting] = settings! {
     storage_leases in FailureDetection(0) {
         meaning: "VMs on fenced storage always keep running without a quorum",
+    }
+    full_copies in Recovery(0) {
+        meaning: "guests start at once; `clusterctl vm prepare` waits until a disk's file is complete",
+    }
+    skip_space_check in Recovery(0) {
+        meaning: "use `clusterctl vm restore --skip-space-check`",
     }
     hide_user_data in Access(0) {
         meaning: "viewers can never read cloud-init data or kernel command lines",

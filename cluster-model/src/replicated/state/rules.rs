@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::qemu_config::is_default;
+use super::{ClusterState, Vm, VmUuid};
 use crate::ids::{Name, NodeId, VmId};
 
 /// A node's labels, or the labels that a rule requires.
@@ -156,7 +157,24 @@ impl Rule {
         }
     }
 
-    /// Removes a deleted VM, and returns whether the rule can still have an effect.
+    /// Names the VM `new` in place of `old`.
+    pub(crate) fn replace(&mut self, old: VmId, new: VmId) {
+        let vms = match self {
+            Rule::Affinity { vms } | Rule::AntiAffinity { vms } => vms,
+            Rule::General(rule) => &mut rule.vms,
+            Rule::PossibleOwners { vm, .. } | Rule::PreferredOwners { vm, .. } => {
+                if *vm == old {
+                    *vm = new;
+                }
+                return;
+            }
+        };
+        if vms.remove(&old) {
+            vms.insert(new);
+        }
+    }
+
+    /// Removes a deleted VM, and returns whether the rule can still have an effect. Only levels below 6 do this.
     pub(crate) fn forget(&mut self, deleted: VmId) -> bool {
         match self {
             Rule::Affinity { vms } | Rule::AntiAffinity { vms } => {
@@ -173,6 +191,38 @@ impl Rule {
                 };
                 !rule.tags.is_empty() || rule.vms.len() >= needed
             }
+        }
+    }
+}
+
+/// A VM that rules still name, by its former ID, because it may return from the trash, a backup or another cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsentMember {
+    /// The UUID that identifies it in every cluster.
+    pub uuid: VmUuid,
+    pub name: Name,
+}
+
+impl ClusterState {
+    /// The ID by which rules name a VM. One that is about to return still has its former ID there.
+    pub(crate) fn member_id(&self, vm: &Vm) -> VmId {
+        if self.vms.contains_key(&vm.id) {
+            return vm.id;
+        }
+        self.former_member_id(vm).unwrap_or(vm.id)
+    }
+
+    pub(crate) fn former_member_id(&self, vm: &Vm) -> Option<VmId> {
+        let (mut absent, uuid) = (self.scheduling.absent_members.iter(), self.global_uuid(vm));
+        let (id, _) = absent.find(|(_, it)| it.uuid == uuid)?;
+        Some(*id)
+    }
+
+    /// Names a rule's VM. The label of an absent one is no valid name, because another VM may have taken that.
+    pub fn member_label(&self, vm: VmId) -> String {
+        match self.scheduling.absent_members.get(&vm) {
+            Some(absent) => format!("{} (absent)", absent.name),
+            None => self.vm_label(vm),
         }
     }
 }

@@ -65,6 +65,9 @@ pub struct Scheduling {
     /// The running VMs that migrated to make room for a drain.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub displaced: BTreeMap<VmId, Displaced>,
+    /// The VMs that rules name, and that were deleted or have left the cluster; from level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub absent_members: BTreeMap<VmId, super::rules::AbsentMember>,
 }
 
 impl Scheduling {

@@ -123,7 +123,7 @@ impl ClusterState {
 
     /// The names of the rules and of the backup schedules that apply to a VM.
     pub(crate) fn policies_of(&self, vm: &Vm) -> (Vec<&Name>, Vec<&Name>) {
-        let (id, tags) = (vm.id, &vm.spec.tags);
+        let (id, tags) = (self.member_id(vm), &vm.spec.tags);
         let rules = self
             .rules
             .iter()

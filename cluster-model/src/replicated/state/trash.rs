@@ -17,12 +17,16 @@ use serde::{Deserialize, Serialize};
 use super::Image;
 use super::fencing::Unfenced;
 use super::qemu_config::is_default;
-use super::{ClusterState, Definition, LEFTOVERS_MAX, Leftover};
+use super::{ClusterState, Definition, LEFTOVERS_MAX, Leftover, Snapshot};
 use crate::ids::Name;
-use crate::ids::{LogIndex, VmId, VolumeId};
+use crate::ids::{LogIndex, SnapshotId, VmId, VolumeId};
 
-/// Beyond this number of files, the oldest are deleted early. A full list of leftovers would block every deletion.
+/// A deletion is refused beyond this number of files, because a full list of leftovers would block snapshots and backups.
+/// Below level 6, the oldest files are deleted early if moves exceed it.
 pub(crate) const TRASH_FILES_MAX: usize = LEFTOVERS_MAX / 2;
+
+/// The retention of a new cluster, and of one that had no trash before level 6. It outlasts a weekend.
+pub(crate) const DEFAULT_RETENTION_S: u32 = 3 * 86_400;
 
 /// The record of a file in the trash.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +44,23 @@ pub struct Trashed {
     /// The lost hosts that may be that writer, if the volume cannot fence them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unfenced: BTreeSet<Unfenced>,
+    /// The setting `trash_retention_s` at the deletion; 0 below level 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub promised_s: u32,
+    /// The snapshots of a deleted VM, from level 6. Only the record of its first disk has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Arc<TrashedSnapshots>>,
+}
+
+/// The snapshots of a deleted VM, as its record had them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TrashedSnapshots {
+    /// Without change trackers.
+    pub snapshots: Vec<Snapshot>,
+    /// See [`crate::Vm::reverts_to`].
+    pub reverts_to: Option<SnapshotId>,
+    /// See [`crate::Vm::revert_begun`].
+    pub revert_begun: bool,
 }
 
 /// The reason that a file is in the trash.
@@ -51,6 +72,8 @@ pub enum TrashOrigin {
         vm: VmId,
         definition: Arc<Definition>,
     },
+    /// A snapshot's file, which can return only with the disks of the same deletion.
+    Snapshot { vm: VmId },
     /// The original of a disk that has moved to another volume or cluster.
     MovedDisk { vm: VmId },
     /// A file that belonged to no VM.
@@ -68,6 +91,25 @@ impl Trashed {
             aged_at: deletion,
             writer_lost: false,
             unfenced: BTreeSet::new(),
+            promised_s: 0,
+            snapshots: None,
+        }
+    }
+
+    /// The time until the file expires. The cluster's current `retention_s` can extend the promise, but not shorten it.
+    pub fn time_left_s(&self, retention_s: u32) -> u32 {
+        self.promised_s.max(retention_s).saturating_sub(self.age_s)
+    }
+}
+
+impl TrashOrigin {
+    /// The VM that the file belonged to.
+    pub(crate) fn vm_mut(&mut self) -> Option<&mut VmId> {
+        match self {
+            TrashOrigin::DeletedVm { vm, .. }
+            | TrashOrigin::Snapshot { vm }
+            | TrashOrigin::MovedDisk { vm } => Some(vm),
+            TrashOrigin::DeletedFile | TrashOrigin::DeletedImage { .. } => None,
         }
     }
 }
@@ -78,6 +120,11 @@ impl Leftover {
         self.trash
             .as_deref()
             .or(self.retained.as_deref().filter(|_| self.keep))
+    }
+
+    /// Whether this is a snapshot's file in the trash.
+    pub(crate) fn is_trashed_snapshot(&self) -> bool {
+        (self.trash.as_ref()).is_some_and(|it| matches!(it.origin, TrashOrigin::Snapshot { .. }))
     }
 
     /// The image that this file was, with its name.

@@ -214,6 +214,13 @@ messages! {
         "{volume} has fence class none, so {node} may still write to {path}; make sure that {node} is powered off, then run: clusterctl node confirm-off {node}"
     FileRestored(path, volume) "{path} on {volume} was restored from the trash, and can be attached to a VM"
     VmRestoredFromTrash(name) "{name} was restored from the trash"
+    VmRestoredWithoutSnapshots(name)
+        "{name} was restored from the trash without its snapshots, because one of their files was deleted or a disk was reused"
+    SnapshotFileInTrash(path, vm)
+        "{path} belongs to a snapshot, and can return only with its VM: clusterctl volume trash restore --vm {vm}"
+    TrashLacksRevert(name)
+        "{name} was deleted during a revert, and its snapshots are no longer in the trash, so its disks are inconsistent; restore it from a backup"
+    TrashRequired "the trash cannot be turned off; to delete a VM permanently, use --purge"
     TrashEmptied(files, volume, reason) "{files} in the trash of {volume} will be deleted: {reason}"
     TrashEmptiedByUser "requested by a user"
     TrashExpired "the retention time has passed"

@@ -113,7 +113,7 @@ fn view(
         vms: terms
             .named_vms()
             .filter(sees)
-            .map(|vm| state.vm_label(vm))
+            .map(|vm| state.member_label(vm))
             .collect(),
         nodes: terms
             .nodes
@@ -135,18 +135,25 @@ fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Resu
             "a rule can name at most {NAMED_MAX} VMs and nodes"
         )));
     }
-    let vms: Result<BTreeSet<VmId>, Status> = rule
-        .vms
-        .iter()
-        .map(|vm| Ok(vm_named(principal, state, vm)?.id))
-        .collect();
+    // A client that changes a rule sends back the labels of its absent VMs.
+    let before = state.rules.get(&name(&rule.name)?).into_iter();
+    let before = before.flat_map(|it| it.terms().named_vms());
+    let absent: Vec<VmId> = before.filter(|vm| !state.vms.contains_key(vm)).collect();
+    let mut vms = BTreeSet::new();
+    for text in &rule.vms {
+        let labeled = absent.iter().filter(|vm| state.member_label(**vm) == *text);
+        match labeled.copied().collect::<Vec<_>>() {
+            found if found.is_empty() => vms.extend([vm_named(principal, state, text)?.id]),
+            found => vms.extend(found),
+        }
+    }
     let nodes: Result<BTreeSet<NodeId>, Status> = rule
         .nodes
         .iter()
         .map(|node| Ok(node_named(state, node)?.id))
         .collect();
     let tags: Result<BTreeSet<Name>, Status> = rule.tags.iter().map(|tag| name(tag)).collect();
-    let (vms, mut nodes, tags) = (vms?, nodes?, tags?);
+    let (mut nodes, tags) = (nodes?, tags?);
     check_labels(&rule.labels).map_err(|error| invalid(error.to_string()))?;
     let effect = match (rule.kind(), rule.by_domain) {
         (RuleKind::Unknown, _) => {

@@ -32,6 +32,10 @@ impl AdminService {
             .settings
             .ok_or_else(|| invalid("no setting was specified"))?;
         let state = self.cluster_state()?;
+        if let Some(retention_s) = asked_for.trash_retention_s {
+            let checked = cluster_model::storage::trash::check_retention(&state, retention_s);
+            checked.map_err(|error| invalid(error.to_string()))?;
+        }
         let mut settings = with(&state.settings, &asked_for)?;
         // Lets tests reach the state of an upgraded cluster that is not finalized yet.
         settings.storage_leases &= failpoint::reach("settings.storage_leases").await.is_ok();

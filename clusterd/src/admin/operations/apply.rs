@@ -266,6 +266,9 @@ impl OperationsService {
             desired: desired(request.start),
         };
         principal.may_use(&state, &definition_of(existing, &target))?;
+        if existing.is_none() {
+            self.admin.await_names(&target.disks).await;
+        }
         let state = match existing {
             Some(vm) => {
                 let asked = (&target.spec, target.disks.as_slice());
@@ -273,19 +276,13 @@ impl OperationsService {
             }
             None => state.clone(),
         };
-        let freed = self
-            .admin
-            .free_names(&change, &definition_of(existing, &target), true)
-            .await?;
-        reply.purged = freed.iter().flat_map(|(names, _)| names).cloned().collect();
         let mut changes_definition = true;
         if let Some(vm) = existing {
             self.admin
                 .adapt_to_monitor((&state, vm), &mut target.spec, &target.disks)
                 .await?;
             let next = LogIndex(state.applied.0 + 1);
-            let before = freed.as_ref().map_or(&*state, |(_, freed)| freed);
-            let after = before.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
+            let after = state.redefinition(next, vm.id, &name, (&target.spec, &target.disks));
             let after = after.map_err(|why| redefinition_rejected(&state, &why))?;
             changes_definition = after.wanted() != vm.wanted();
             if after.hotplug.added != vm.hotplug.added {
@@ -296,13 +293,8 @@ impl OperationsService {
         } else {
             self.check_creation(&change, &state, &target).await?;
         }
-        if (!changes_definition && sizes.is_empty()) || (request.dry_run && freed.is_some()) {
+        if !changes_definition && sizes.is_empty() {
             return Ok(reply);
-        }
-        if freed.is_some() {
-            self.admin
-                .free_names(&change, &definition_of(existing, &target), false)
-                .await?;
         }
         let task = Task::Apply {
             existing: existing.map(|vm| (vm.id, vm.defined)),

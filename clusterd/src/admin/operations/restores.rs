@@ -26,6 +26,9 @@ impl OperationsService {
         if let Some(operation) = self.started_before(&change)? {
             return Ok(operation);
         }
+        if request.skip_space_check {
+            principal.require_admin("skip the space check")?;
+        }
         let is_upload = request.from.is_empty() && !request.manifest_json.is_empty();
         let (from, manifest, key) = if is_upload {
             // The client decrypts what it uploads.
@@ -49,7 +52,10 @@ impl OperationsService {
         let given_name = Some(&request.name).filter(|it| !it.is_empty());
         let mut name = name(given_name.unwrap_or(&manifest.vm))?;
         let state = self.admin.cluster_state()?;
-        let mut options = RestoreOptions::default();
+        let mut options = RestoreOptions {
+            skips_space_check: request.skip_space_check,
+            ..RestoreOptions::default()
+        };
         let (spec, warnings) = if request.in_place {
             let vm = vm_named(principal, &state, name.as_str())?;
             (options.replaces, name) = (Some(vm.id), vm.name.clone());
@@ -85,8 +91,10 @@ impl OperationsService {
             target,
             options,
         };
-        self.check_incoming(&change, &task, &data_bytes, &request.client_key)
-            .await?;
+        if !request.skip_space_check {
+            self.check_incoming(&change, &task, &data_bytes, &request.client_key)
+                .await?;
+        }
         let operation = self
             .start_or_resume(&change, task, &request.client_key, true)
             .await?;
@@ -203,6 +211,7 @@ fn replacing_spec(
     if let count @ 1.. = snapshots
         .filter(|it| !it.temporary && (it.replica.is_none() || it.point().is_some()))
         .count()
+        && state.level < cluster_model::replicated::level::SAFE_DEFAULTS
     {
         let snapshots = counted(count, "snapshot");
         warnings.push(format!(

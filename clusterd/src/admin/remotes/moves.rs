@@ -126,7 +126,8 @@ impl RemotesService {
             }
             None => state.offer(vm.id, key, target, options),
         };
-        let offer = offer.map_err(|rejection| MoveError::Rejected(rejection.in_words(state)))?;
+        let mut offer =
+            offer.map_err(|rejection| MoveError::Rejected(rejection.in_words(state)))?;
         if let Some(owner) = vm.ownership.owner
             && vm.pc().is_some()
             && let Err(blocked) = self
@@ -139,6 +140,9 @@ impl RemotesService {
         }
         let movable = self.admin.check_movable(state, vm).await;
         movable.map_err(|refusal| MoveError::Rejected(refusal.message().to_owned()))?;
+        if let Some(member) = self.node.member() {
+            crate::remote::space::measure_files(&member, &mut offer).await;
+        }
         let request = Request::Check(Box::new(offer));
         let response = client::exchange(self.node.dialer(), state, &target.cluster, &request).await;
         let (remote, vm) = (plan.remote.clone(), vm.name.clone());

@@ -102,7 +102,10 @@ impl ReplicasService {
             return plan;
         }
         let response = match protocol::offer(state, vm, target) {
-            Ok(offer) => {
+            Ok(mut offer) => {
+                if let Some(member) = self.node.member() {
+                    crate::remote::space::measure_files(&member, &mut offer).await;
+                }
                 let request = Request::Replica(ReplicaRequest::Check(Box::new(offer)));
                 let response =
                     client::exchange(self.node.dialer(), state, &target.cluster, &request);

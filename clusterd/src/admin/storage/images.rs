@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_model::replicated::command::VolumeChange;
 use cluster_model::replicated::state::ImageFault;
+use cluster_model::storage::trash::Deletion;
 use cluster_model::{
     ClusterState, Command, Image, ImageChange, Liveness, Name, NodeId, Outcome, Rejection, Volume,
 };
@@ -119,11 +120,25 @@ impl AdminService {
             self.check_no_disk_needs(principal, &state, &image.path, checksum)
                 .await?;
         }
+        let image = state.images.get(&name);
+        if request.purge {
+            principal.require_admin("delete an image permanently")?;
+        } else if let Some(image) = image
+            && self.answered(&change)?.is_none()
+        {
+            self.check_deletion(principal, name.as_str(), Deletion::of_image(image))
+                .await?;
+        }
+        let purged = image.filter(|_| request.purge);
+        let purged = purged.map(|it| (it.volume, it.path.clone()));
         let command = Command::Image {
             name,
             change: state.image_deletion(),
         };
         let (index, _) = self.propose(&change, command).await?;
+        if let Some(file) = purged {
+            self.purge_file(&change, file, index).await?;
+        }
         Ok(Done { log_index: index.0 })
     }
 

@@ -18,7 +18,7 @@ use crate::admin::service::ChangeRequest;
 use crate::host::volume_files::VolumeFiles;
 
 /// Limits the delay that unresponsive volumes add to a request.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl AdminService {
     /// A volume that cannot be measured refuses nothing, because the copy also watches the free space.
@@ -98,7 +98,7 @@ impl AdminService {
             .unwrap_or(Ok(()))
     }
 
-    async fn measure_volume(
+    pub(super) async fn measure_volume(
         &self,
         principal: &Principal,
         state: &ClusterState,

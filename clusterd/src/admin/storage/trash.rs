@@ -42,6 +42,7 @@ impl AdminService {
             reason: match trashed.origin {
                 _ if restored_in_place(&state, file).is_some() => "disk-replaced",
                 TrashOrigin::DeletedVm { .. } => "vm-deleted",
+                TrashOrigin::Snapshot { .. } => "snapshot",
                 TrashOrigin::MovedDisk { .. } => "disk-moved",
                 TrashOrigin::DeletedFile => "file-deleted",
                 TrashOrigin::DeletedImage { .. } => "image-deleted",
@@ -49,7 +50,7 @@ impl AdminService {
             .into(),
             deletion: trashed.deletion.0,
             deleted_at_ms: file.at_ms,
-            expires_in_s: retention_s.saturating_sub(trashed.age_s),
+            expires_in_s: trashed.time_left_s(retention_s),
         });
         let mut files: Vec<TrashedFile> = files.collect();
         files.sort_by_key(|file| file.deletion);

@@ -153,6 +153,13 @@ impl Peer for LogPeer {
         Err(Status::unimplemented("this peer has only a log"))
     }
 
+    async fn measure_volume(
+        &self,
+        _: Request<proto::peer::MeasureVolumeRequest>,
+    ) -> Result<Response<proto::peer::MeasureVolumeReply>, Status> {
+        Err(Status::unimplemented("this peer has only a log"))
+    }
+
     async fn relay_ceph(
         &self,
         _: Request<proto::peer::RelayCephRequest>,

@@ -83,7 +83,7 @@ impl Bench {
             .client
             .run(&format!("volume add {VOLUME} {}", server.url()))?;
         // Deleted images must disappear. A release without a trash refuses the setting.
-        let _ = cluster.client.run("cluster set trash_retention_s=0");
+        let _ = cluster.client.run("cluster set trash_retention_s=1");
         cluster.wait_until_healthy()?;
         Ok(Bench {
             cluster,

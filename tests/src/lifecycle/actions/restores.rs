@@ -35,10 +35,12 @@ impl World {
         if self.one_in(2) {
             let undo = format!("volume trash restore --vm {name}");
             self.cluster.client.run(&undo)?;
-            before.snapshots.clear();
+            if !self.features.trashed_snapshots {
+                before.snapshots.clear();
+            }
             self.model.vms.insert(name.clone(), before);
         }
-        self.set_trash_retention("0")?;
+        self.shorten_trash()?;
         self.write_to(&name)?;
         self.check_history(&name)
     }

@@ -151,6 +151,7 @@ impl World {
         if self.features.file_records && self.one_in(2) {
             self.set_trash_retention("3d")?;
             self.discard_vm(&vm)?;
+            self.shorten_trash()?;
         } else {
             self.discard_vm(&vm)?;
             self.check_leaks()?;
@@ -258,7 +259,7 @@ impl World {
         self.cluster
             .client
             .run(&format!("volume trash restore {target} {file}"))?;
-        self.set_trash_retention("0")?;
+        self.shorten_trash()?;
         ensure!(
             self.image_path(&template)? == file,
             "{template} has another file than {file}"

@@ -165,27 +165,32 @@ impl World {
             }
             let restore = format!("volume trash restore --vm {name}");
             world.cluster.client.run(&restore)?;
-            vm.snapshots.clear();
+            if !world.features.trashed_snapshots {
+                vm.snapshots.clear();
+            }
             world.model.vms.insert(name.clone(), vm);
-            world.set_trash_retention("0")?;
+            world.shorten_trash()?;
             world.write_to(&name)?;
             world.check_history(&name)
         })
     }
 
-    /// The trash is normally off, so that a wrong deletion shows at once. Turning it off also empties it.
+    /// Empties the trash, and keeps later files for only a second, so that a wrong deletion shows at once.
+    pub fn shorten_trash(&self) -> anyhow::Result<()> {
+        if self.features.trash {
+            let client = &self.cluster.client;
+            let files = client.list("volume trash list")?;
+            let volumes = files.iter().filter_map(|file| file["volume"].as_str());
+            for volume in std::collections::BTreeSet::from_iter(volumes) {
+                client.run(&format!("volume trash empty {volume}"))?;
+            }
+        }
+        self.set_trash_retention("1")
+    }
+
     pub fn set_trash_retention(&self, time: &str) -> anyhow::Result<()> {
         if self.features.trash {
             let line = format!("cluster set trash_retention_s={time}");
-            self.cluster.client.run(&line)?;
-        }
-        Ok(())
-    }
-
-    /// Changes the settings for later copies, none of which may affect their data.
-    pub fn change_copy_settings(&mut self) -> anyhow::Result<()> {
-        for setting in ["full_copies", "skip_space_check"] {
-            let line = format!("cluster set {setting}={}", self.one_in(2));
             self.cluster.client.run(&line)?;
         }
         Ok(())

@@ -79,9 +79,12 @@ async fn copies_that_do_not_fit_are_refused() -> anyhow::Result<()> {
     ] {
         site.refuses(line, SHORTAGE).await?;
     }
-    site.does("cluster set skip_space_check=true").await?;
-    site.does("vm clone db copy --no-start").await?;
-    site.check("copy", 1, 2).await
+    site.refuses("cluster set skip_space_check=true", "--skip-space-check")
+        .await?;
+    let restore = format!("{restore} --name copy --no-start");
+    site.refuses(&restore, SHORTAGE).await?;
+    site.does(&format!("{restore} --skip-space-check")).await?;
+    site.check("copy", 1, 1).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,8 +63,12 @@ async fn interrupted_fill_is_never_taken_for_a_full_copy() -> anyhow::Result<()>
     let unfilled = create("instant").await?;
     site.refuses("vm prepare instant", "still lacks data")
         .await?;
-    site.does("cluster set full_copies=true").await?;
-    ensure!(fs::read(disks.join(create("copied").await?))? == contents(1, 1));
+    site.does(&format!(
+        "vm create copied {PC} --disk disks:2MiB:base --no-start"
+    ))
+    .await?;
+    let copied = site.cluster.vm("copied").await?.disks.remove(0).path;
+    ensure!(fs::read(disks.join(copied))? == contents(1, 1));
     site.does("vm prepare copied").await?;
 
     site.does("vm delete copied").await?;

@@ -121,7 +121,7 @@ fn every_write_needs_a_listed_volume() {
         target: target(),
         options: RestoreOptions {
             replaces,
-            key: None,
+            ..Default::default()
         },
     };
     let mut migrate = World::queue_command(vm, NodeId(2), MigrationCause::Asked);

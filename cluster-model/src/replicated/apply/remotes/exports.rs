@@ -515,6 +515,7 @@ impl ClusterState {
             .origins
             .extend(origin.map(|origin| (vm_id, origin)));
         self.vms.insert(vm_id, *vm);
+        self.rejoin_rules(vm_id);
         self.change_owner(entry, vm_id, None, OwnershipCause::Release, true)?;
         if self.level >= COMPARED_RECORDS && export.is_some_and(|it| self.is_outdated(&it)) {
             detail += &self.distrust_shared_record(entry, vm_id);

@@ -106,6 +106,7 @@ impl ClusterState {
         self.migrations.insert(id, migration);
         self.remotes.imports.insert(id, import);
         self.remotes.origins.insert(vm, origin);
+        self.rejoin_rules(vm);
         let detail = text!(
             ImportStarted,
             name,

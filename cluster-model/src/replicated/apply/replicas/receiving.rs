@@ -72,6 +72,7 @@ impl ClusterState {
         self.token_last = vm.ownership.token;
         self.remotes.origins.insert(id, origin);
         self.vms.insert(id, vm);
+        self.rejoin_rules(id);
         let (name, cluster) = self.replica_labels(id);
         let detail = text!(ReplicaAccepted, name, cluster);
         self.note_replica(entry, id, (Severity::Info, "replica.created"), detail);

@@ -23,6 +23,9 @@ impl ClusterState {
         let Some(file) = self.leftovers.get(&key).filter(|it| it.trash.is_some()) else {
             return self.not_in_trash(id, path);
         };
+        if file.is_trashed_snapshot() {
+            return bad("file", text!(SnapshotFileInTrash, path, vm = file.of));
+        }
         self.check_no_writer(file)?;
         let retained = file.trash.clone().filter(|it| self.level >= FILE_RECORDS && matches!(it.origin, TrashOrigin::DeletedVm { vm, .. } if !self.vms.contains_key(&vm)));
         if let Some(restored) = self.restore_image(entry, &key) {
@@ -76,6 +79,11 @@ impl ClusterState {
         };
         let disks = definition.disks.iter().map(|it| self.restored_disk(it));
         let disks = disks.collect::<Result<Vec<_>, _>>()?;
+        let snapshots = self.trashed_snapshots(deletion, &definition);
+        let lost = snapshots.as_ref().filter(|(_, are_intact)| !are_intact);
+        if lost.is_some_and(|(it, _)| it.revert_begun) {
+            return bad("disks", text!(TrashLacksRevert, name));
+        }
         let mut spec = definition.spec.clone();
         if let Boot::Disk(pc) = &mut spec.boot {
             pc.cdroms.retain(|image| self.images.contains_key(image));
@@ -96,22 +104,20 @@ impl ClusterState {
         if let Ok(Outcome::Vm(vm)) = &created {
             // A purge finds the originals of moved and replaced disks by the VM's ID, which is new.
             for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
-                if let TrashOrigin::MovedDisk { vm: of } | TrashOrigin::DeletedVm { vm: of, .. } =
-                    &mut trashed.origin
-                    && *of == deleted
-                {
+                if let Some(of) = trashed.origin.vm_mut().filter(|of| **of == deleted) {
                     *of = *vm;
                 }
             }
-            let (objects, detail) = (vec![Object::Vm(*vm)], text!(VmRestoredFromTrash, name));
-            self.note(
-                entry,
-                Severity::Info,
-                objects,
-                "trash.restored",
-                detail,
-                None,
-            );
+            self.replace_rule_member(deleted, *vm);
+            if let Some((snapshots, true)) = &snapshots {
+                self.restore_snapshots(entry, *vm, snapshots);
+            }
+            let (severity, detail) = match lost {
+                None => (Severity::Info, text!(VmRestoredFromTrash, name)),
+                Some(_) => (Severity::Warn, text!(VmRestoredWithoutSnapshots, name)),
+            };
+            let objects = vec![Object::Vm(*vm)];
+            self.note(entry, severity, objects, "trash.restored", detail, None);
         } else {
             // A rejected command must change nothing.
             for (key, record) in records {

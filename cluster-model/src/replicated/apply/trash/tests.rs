@@ -1,5 +1,7 @@
 //! Tests the ways into and out of the trash.
 
+mod promises;
+
 use crate::ids::{Incarnation, LogIndex, NodeId, Token, VmId};
 use crate::replicated::command::{Command, ReleaseReason, TrashCommand};
 use crate::replicated::reply::Outcome;
@@ -7,7 +9,7 @@ use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{
     Desired, DiskSource, DiskSpec, FenceClass, Leftover, SnapshotChange, SnapshotKind,
 };
-use crate::storage::trash::{ageing, in_the_way, to_fence, to_reclaim};
+use crate::storage::trash::{ageing, to_fence, to_reclaim};
 use crate::testing::{World, disk, name, pc, spec};
 
 const RETENTION_S: u32 = 1_000;
@@ -138,6 +140,7 @@ fn only_disks_with_data_go_to_a_configured_trash() {
         keeps: SnapshotKind::Contents,
     };
     world.done(Command::Snapshot { vm, change });
+    world.state.level = 5;
     delete(&mut world, vm);
     assert_eq!((trash(&world), doomed(&world).len()), (vec!["db.raw"], 4));
 }
@@ -230,9 +233,6 @@ fn files_expire_by_measured_time_only() {
         (doomed(&world), trash(&world)),
         (vec!["a.raw"], vec!["b.raw"])
     );
-    world.settings(|it| it.trash_retention_s = 0);
-    world.done(ageing(&world.state, since, 1).unwrap());
-    assert_eq!(doomed(&world), ["a.raw", "b.raw"]);
 }
 
 #[test]
@@ -243,6 +243,8 @@ fn a_full_volume_gives_up_its_oldest_files() {
         create_and_delete(&mut world, label)
     });
     let volume = world.volume();
+    assert_eq!(to_reclaim(&world.state, volume, 100 << 20, 0), None);
+    world.running("guest", 64, NodeId(1));
     for (size_mib, free_mib, expected) in [
         (100, 5, None),
         (100, 4, Some(c)),
@@ -259,8 +261,9 @@ fn a_full_volume_gives_up_its_oldest_files() {
 }
 
 #[test]
-fn the_number_of_files_is_bounded() {
+fn the_number_of_files_is_bounded_below_level_6() {
     let mut world = with_trash(FenceClass::GidToken);
+    world.state.level = 5;
     create_and_delete(&mut world, "oldest");
     let since = create_and_delete(&mut world, "z");
     let (key, file) = world.state.leftovers.pop_last().unwrap();
@@ -413,18 +416,4 @@ fn retained_disk_still_restores_its_vm_from_level_5() {
         let restored = world.ask(restore(deletion, "db")).into_result();
         assert_eq!(restored.is_ok(), level == 5);
     }
-}
-
-#[test]
-fn only_a_new_disk_takes_the_name_of_a_trashed_file() {
-    let mut world = with_trash(FenceClass::GidToken);
-    create_and_delete(&mut world, "db");
-    let existing = DiskSpec {
-        source: DiskSource::Existing,
-        ..disk("db")
-    };
-    assert!(in_the_way(&world.state, &[existing, disk("other")]).is_empty());
-    assert_eq!(in_the_way(&world.state, &[disk("db")]).len(), 1);
-    world.done(restore_file(&world, "db.raw"));
-    assert!(in_the_way(&world.state, &[disk("db")]).is_empty());
 }

@@ -145,6 +145,9 @@ pub struct RestoreOptions {
     pub replaces: Option<VmId>,
     /// The key of an encrypted backup, until the operation ends.
     pub key: Option<Box<Account>>,
+    /// Whether the restore may use the space that is reserved for guests and the trash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_space_check: bool,
 }
 
 /// A location that backups are read from.

@@ -181,7 +181,9 @@ impl Stored {
             match left.trash.as_ref()?.origin {
                 TrashOrigin::DeletedVm { .. } => Some(Superseded::Deleted),
                 TrashOrigin::MovedDisk { .. } => Some(Superseded::Moved(Vec::new())),
-                TrashOrigin::DeletedFile | TrashOrigin::DeletedImage { .. } => None,
+                TrashOrigin::Snapshot { .. }
+                | TrashOrigin::DeletedFile
+                | TrashOrigin::DeletedImage { .. } => None,
             }
         })?;
         // A deleted VM may have been restored from a backup, onto another volume.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cluster_model::remote::RemoteCommand;
+use cluster_model::storage::trash::Deletion;
 use cluster_model::{ClusterState, Command, Token, Volume};
 use proto::admin::{
     Done, FileState, Page, VolumeFileLeaveRequest, VolumeFilesReply, VolumeFilesRequest,
@@ -133,6 +134,11 @@ impl AdminService {
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
         }
+        if request.keep && request.purge {
+            return Err(crate::admin::error::invalid(
+                "`purge` and `keep` cannot be combined",
+            ));
+        }
         let state = self.cluster_state()?;
         let volume = volume_named(&state, &request.volume)?;
         if let Some(mut other) = self.node_for_volume(&state, volume)? {
@@ -224,6 +230,10 @@ impl AdminService {
             };
             self.propose_part(&change, "map", adopt).await?;
         }
+        if !request.keep && !request.purge {
+            let deletion = Deletion::of_file(&state, volume.id, &path);
+            self.check_deletion(principal, &path, deletion).await?;
+        }
         match record {
             Some(record) if state.lists_foreign_files(volume.id, &record) => {
                 let message = format!(
@@ -256,12 +266,15 @@ impl AdminService {
         }
         let command = Command::LeaveFile {
             volume: volume.id,
-            path,
+            path: path.clone(),
             size_bytes,
             token,
             keep: request.keep,
         };
         let (index, _) = self.propose(&change, command).await?;
+        if request.purge {
+            self.purge_file(&change, (volume.id, path), index).await?;
+        }
         Ok(Done { log_index: index.0 })
     }
 

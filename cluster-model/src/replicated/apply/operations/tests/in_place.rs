@@ -21,7 +21,7 @@ fn restore(scene: &Scene) -> Task {
         target,
         options: RestoreOptions {
             replaces: Some(scene.vm),
-            key: None,
+            ..Default::default()
         },
     }
 }
