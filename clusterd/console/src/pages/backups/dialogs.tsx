@@ -94,7 +94,7 @@ export function RestoreDialog({ backup, exists }: { backup: Backup; exists: bool
       {in_place ? (
         <Notice tone="warn">
           {name} must be stopped. It gets the backup&apos;s disks, CPUs, memory and firmware, and keeps its identity,
-          network and tags. Its current disks go to the trash, and its snapshots are deleted.
+          network and tags. Its current disks and snapshots go to the trash.
         </Notice>
       ) : (
         <NameField

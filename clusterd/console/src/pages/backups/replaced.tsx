@@ -26,7 +26,7 @@ function group(files: Schema<"TrashedFile">[]): Replacement[] {
 export const bringBack = ({ vm, deletion, deleted_at }: Schema<"TrashedFile">) =>
   confirm({
     title: `Bring back the previous disks of ${vm}`,
-    text: `${vm} gets the disks and hardware that it had until ${dateTime(deleted_at)}. Its current disks go to the trash, and its snapshots are deleted.`,
+    text: `${vm} gets the disks and hardware that it had until ${dateTime(deleted_at)}. Its current disks and snapshots go to the trash.`,
     action: "Bring back",
     danger: true,
     operation: "TrashRestore",

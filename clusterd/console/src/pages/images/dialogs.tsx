@@ -6,7 +6,7 @@ import { bytes } from "../../lib/format";
 import { FormDialog } from "../../ui/dialog";
 import { Field, FieldRow, SelectField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
-import { TrashRetention } from "../storage/trash-retention";
+import { PurgeField, TrashRetention } from "../storage/trash-retention";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
 import { optionsOf } from "../vm/model";
 import { SignatureWarning } from "./signature";
@@ -70,18 +70,20 @@ export function VerifyDialog({ image: { name, size_bytes } }: { image: Schema<"I
 }
 
 export function DeleteDialog({ image: { name } }: { image: Schema<"ImageView"> }) {
+  const { values, field } = useForm({ purge: false });
   return (
     <FormDialog
       danger
       title={`Delete ${name}`}
       operation="ImageDelete"
       action="Delete"
-      command={clusterctl("image delete", [name])}
-      onSubmit={() => call("ImageDelete", { path: { image: name } })}
+      command={clusterctl("image delete", [name], values)}
+      onSubmit={() => call("ImageDelete", { path: { image: name }, query: values })}
     >
       <p>
-        VMs that were created from the image keep their disks. <TrashRetention files="images" />
+        VMs that were created from the image keep their disks. {!values.purge && <TrashRetention files="images" />}
       </p>
+      <PurgeField {...field("purge")} />
     </FormDialog>
   );
 }

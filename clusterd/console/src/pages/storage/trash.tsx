@@ -85,7 +85,7 @@ function Actions({ file }: { file: File }) {
         </Button>
       )}
       <Menu small label={`Actions for ${file.path}`}>
-        {file.reason !== "image-deleted" && (
+        {file.reason !== "image-deleted" && file.reason !== "snapshot" && (
           <MenuItem icon={FileIcon} operation="TrashRestore" onClick={() => retain(file)}>
             Retain only this file
           </MenuItem>
@@ -114,8 +114,8 @@ function RestoreDialog({ file: { vm, deletion, deleted_at } }: { file: File }) {
       onSubmit={restore}
     >
       <p>
-        This recreates the VM that was deleted on {dateTime(deleted_at)}, with its hardware, identity and disks. It
-        stays stopped.
+        This recreates the VM that was deleted on {dateTime(deleted_at)}, with its disks, snapshots and rules. It stays
+        stopped.
       </p>
       <NameField label="Name" value={name} onChange={setName} />
     </FormDialog>
@@ -138,7 +138,9 @@ function restoreImage({ vm: name, volume, path }: File) {
 const effectOnVm = ({ vm, reason }: File) =>
   reason === "vm-deleted" || reason === "disk-replaced"
     ? ` ${vm} can then no longer be restored with this set of disks.`
-    : "";
+    : reason === "snapshot"
+      ? ` ${vm} then returns without its snapshots.`
+      : "";
 
 function retain(file: File) {
   const { volume, path, vm, reason } = file;

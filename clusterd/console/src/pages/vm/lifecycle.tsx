@@ -8,7 +8,7 @@ import { href, navigate, route } from "../../lib/router";
 import { FormDialog } from "../../ui/dialog";
 import { Advanced, CheckField, TextField, useForm } from "../../ui/form";
 import { toast } from "../../ui/toast";
-import { TrashRetention, useTrashWarning } from "../storage/trash-retention";
+import { PurgeField, TrashRetention } from "../storage/trash-retention";
 import { CloudInitFields, cloudInitFlags, cloudInitOf, NO_CLOUD_INIT } from "./cloud-init-fields";
 import { NameField, useVolumes, VolumeField } from "./fields";
 import { followOperation } from "./follow";
@@ -89,9 +89,10 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
   const [keep, setKeep] = useState(false);
   const disks = vm.spec?.disks ?? [];
   const size = bytes(disks.reduce((sum, disk) => sum + disk.size_bytes, 0));
-  const warning = useTrashWarning(keep ? [] : disks);
+  const [permanent, setPermanent] = useState(false);
+  const purge = permanent && !keep;
   const remove = async () => {
-    await call("VmDelete", { path: { vm: vm.name }, query: { keep_disks: keep } });
+    await call("VmDelete", { path: { vm: vm.name }, query: { keep_disks: keep, purge } });
     toast(`Deleted ${vm.name}.`);
     if (isShown(vm)) navigate(href("vms"), { replace: true });
   };
@@ -101,16 +102,16 @@ export function DeleteDialog({ vm }: { vm: Vm }) {
       title={`Delete ${vm.name}`}
       operation="VmDelete"
       action="Delete"
-      warning={warning}
-      command={clusterctl("vm delete", [vm.name], { "keep-disks": keep })}
+      command={clusterctl("vm delete", [vm.name], { "keep-disks": keep, purge })}
       onSubmit={remove}
     >
       <p>
         This deletes <strong>{vm.name}</strong>
         {disks.length > 0 && !keep && `, its ${count(disks.length, "disk")} (${size})`} and its snapshots. Its backups
-        are kept. {disks.length > 0 && !keep && <TrashRetention />}
+        are kept. {disks.length > 0 && !keep && !purge && <TrashRetention />}
       </p>
       <CheckField label="Keep the disk files" hint="Another VM can use them later." value={keep} onChange={setKeep} />
+      {disks.length > 0 && !keep && <PurgeField value={permanent} onChange={setPermanent} />}
     </FormDialog>
   );
 }

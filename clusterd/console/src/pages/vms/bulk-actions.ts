@@ -97,9 +97,9 @@ export const changeTags =
   };
 
 export const remove =
-  (keep_disks: boolean): Action =>
+  (keep_disks: boolean, purge: boolean): Action =>
   async ({ id, name }) => {
     if ((await load(name)).id !== id) throw new Error("Another VM has this name now.");
-    await call("VmDelete", { path: { vm: name }, query: { keep_disks } });
+    await call("VmDelete", { path: { vm: name }, query: { keep_disks, purge } });
     return "Deleted";
   };

@@ -7,7 +7,7 @@ import { count, list, number } from "../../lib/format";
 import { parseList } from "../../lib/parse";
 import { FormDialog } from "../../ui/dialog";
 import { CheckField, ChoicesField, TextField, useForm } from "../../ui/form";
-import { TrashRetention } from "../storage/trash-retention";
+import { PurgeField, TrashRetention } from "../storage/trash-retention";
 import { NameField, NodeField, useVolumes, VolumeField } from "../vm/fields";
 import * as actions from "./bulk-actions";
 import { type Action, runForAll } from "./bulk-run";
@@ -168,7 +168,8 @@ export function Tag({ vms }: Props) {
 }
 
 export function Delete({ vms }: Props) {
-  const { values, field } = useForm({ keep: false, typed: "" });
+  const { values, field } = useForm({ keep: false, permanent: false, typed: "" });
+  const purge = values.permanent && !values.keep;
   const expected = String(vms.length);
   return (
     <BulkDialog
@@ -176,14 +177,15 @@ export function Delete({ vms }: Props) {
       vms={vms}
       verb="Delete"
       operation="VmDelete"
-      line={["delete", [], { "keep-disks": values.keep }]}
-      run={actions.remove(values.keep)}
+      line={["delete", [], { "keep-disks": values.keep, purge }]}
+      run={actions.remove(values.keep, purge)}
     >
       <p>
         This deletes the VMs{!values.keep && ", their disks"} and their snapshots, but no VM that is running or
-        protected. {!values.keep && <TrashRetention />}
+        protected. {!values.keep && !purge && <TrashRetention />}
       </p>
       <CheckField label="Keep the disk files" {...field("keep")} />
+      {!values.keep && <PurgeField {...field("permanent")} />}
       <TextField
         required
         label="Number of VMs to delete"
