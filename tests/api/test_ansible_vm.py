@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -34,7 +35,7 @@ def test_each_state_is_reached_once(ansible: Ansible, admin: Rest) -> None:
 
     admin.post("/v1/vms/web/pause")
     admin.wait_for_vm("web", "paused")
-    results = ansible.play(running, vm("web", state="absent"), vm("web", state="absent"))
+    results = ansible.play(running, vm("web", state="absent", purge=True), vm("web", state="absent"))
     assert outcomes(results) == ["changed", "changed", "ok"]
     assert results[0]["vm"]["state"] == "running"
     assert admin.request("GET", "/v1/vms/web").status_code == 404
@@ -87,10 +88,38 @@ def test_check_mode_predicts_and_changes_nothing(ansible: Ansible, admin: Rest) 
 
 def test_disks_are_detached_only_on_request(ansible: Ansible, admin: Rest) -> None:
     path = admin.create_vm("data", disks=[{"volume": VOLUME, "size_bytes": 1 << 20}])["spec"]["disks"][0]["path"]
-    refused, detached = ansible.play(vm("data", spec=small_spec()), vm("data", spec=small_spec(), detach_disks=True))
+    kept, refused, detached = ansible.play(
+        vm("data", spec=small_spec()), vm("data", spec={"disks": []}), vm("data", spec={"disks": []}, detach_disks=True)
+    )
+    assert not kept["changed"]
     assert (refused["failed"], refused["changed"]) == (True, False)
     assert f"{VOLUME}:{path}" in refused["msg"]
     assert (detached["changed"], detached["vm"]["spec"]["disks"]) == (True, [])
+
+
+def test_a_guests_secrets_are_not_logged(ansible: Ansible, tmp_path: Path) -> None:
+    def task(name: str, cloud_init: Json) -> Json:
+        boot = {"disk": {"firmware": "bios", "cloud_init": cloud_init}}
+        return vm(name, spec=with_disk("1MiB", memory_mib=128, boot=boot))
+
+    # Python imports this module at startup, so that the system log goes to a file.
+    log = tmp_path / "syslog"
+    (tmp_path / "sitecustomize.py").write_text(
+        f"import syslog\nsyslog.syslog = lambda *arguments: print(arguments, file=open({str(log)!r}, 'a'))\n"
+    )
+    ansible.environment["PYTHONPATH"] = str(tmp_path)
+    results = ansible.play(
+        task("login", {"options": {"password": "planted-1"}}),
+        task("login", {"options": {"password": "planted-2"}}),
+        task("script", {"user_data": "#cloud-config\nruncmd: ['planted-3']\n"}),
+        vm("script", state="stopped"),
+        flags=("-vvv", "--diff"),
+    )
+    assert outcomes(results) == ["changed", "changed", "changed", "ok"]
+    assert "Invoked" in log.read_text()
+    for text in (log.read_text(), ansible.output, ansible.warnings, str(results)):
+        assert "planted" not in text
+        assert "$6$" not in text
 
 
 def test_failures_are_explained(ansible: Ansible, admin: Rest) -> None:

@@ -49,6 +49,8 @@ pub struct Change<'a> {
     pub client: &'a Client,
     pub prior: &'a Value,
     pub planned: &'a Value,
+    /// The only source of write-only attributes.
+    pub config: &'a Value,
     /// The state of a new object, which Terraform must record even if a later step fails.
     pub created: Option<Value>,
     pub warnings: Vec<String>,

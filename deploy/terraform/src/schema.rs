@@ -65,6 +65,8 @@ pub struct Attribute {
     /// Whether a change replaces the resource.
     pub replaces: bool,
     pub is_sensitive: bool,
+    /// Whether only the configuration has its value. In plans and states it is null.
+    pub is_write_only: bool,
 }
 
 /// An optional attribute.
@@ -77,6 +79,7 @@ pub fn attribute(name: &'static str, kind: Kind, description: &'static str) -> A
         pointer: None,
         replaces: false,
         is_sensitive: false,
+        is_write_only: false,
     }
 }
 
@@ -110,6 +113,11 @@ impl Attribute {
     pub fn sensitive(mut self) -> Attribute {
         self.is_sensitive = true;
         self
+    }
+
+    pub fn write_only(mut self) -> Attribute {
+        self.is_write_only = true;
+        self.sensitive()
     }
 
     fn mode(self, mode: Mode) -> Attribute {
@@ -170,6 +178,7 @@ impl Block {
         for attribute in &self.attributes {
             let (before, written) = (&prior[attribute.name], &config[attribute.name]);
             planned[attribute.name] = match (&attribute.mode, written) {
+                _ if attribute.is_write_only => Value::Null,
                 (Mode::Default(default), Value::Null) => default.clone(),
                 (Mode::Chosen | Mode::Computed, Value::Null) if prior.is_null() => unknown(),
                 (Mode::Chosen | Mode::Computed, Value::Null) => before.clone(),
@@ -201,6 +210,7 @@ impl Block {
             let before = Some(&prior[attribute.name]).filter(|it| is_known(it));
             let before = before.unwrap_or(&Value::Null);
             let value = match (attribute.pointer, &attribute.mode) {
+                _ if attribute.is_write_only => Value::Null,
                 (None, Mode::Default(default)) if before.is_null() => default.clone(),
                 (None, _) => before.clone(),
                 (Some(pointer), mode) => {
@@ -226,7 +236,10 @@ impl Block {
             return Value::Null;
         }
         let attributes = self.attributes.iter();
-        let attributes = attributes.map(|it| (it.name.to_owned(), state[it.name].clone()));
+        let attributes = attributes.map(|it| {
+            let value = Some(&state[it.name]).filter(|_| !it.is_write_only);
+            (it.name.to_owned(), value.cloned().unwrap_or_default())
+        });
         let nested = self.nested.iter().map(
             |Nested {
                  name,
@@ -266,15 +279,8 @@ pub fn resolve(planned: &Value, actual: &Value) -> Value {
     }
 }
 
-/// Sets the field at `pointer`. Null removes it, because the API accepts null only for some types.
+/// Sets the field at `pointer`. Null becomes the empty value that clears a field; the API would keep an omitted one.
 fn set(object: &mut Value, pointer: &str, value: Value) {
-    let (parent, key) = pointer.rsplit_once('/').unwrap_or_default();
-    if !value.is_null() {
-        *pointer
-            .split('/')
-            .skip(1)
-            .fold(object, |it, key| &mut it[key]) = value;
-    } else if let Some(Value::Object(members)) = object.pointer_mut(parent) {
-        members.remove(key);
-    }
+    let keys = pointer.split('/').skip(1);
+    *keys.fold(object, |it, key| &mut it[key]) = if value.is_null() { "".into() } else { value };
 }

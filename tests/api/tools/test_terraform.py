@@ -34,6 +34,7 @@ IDLE_BOOT_SECTOR = b"\xfa\xf4\xeb\xfd".ljust(510, b"\0") + b"\x55\xaa"
 # This guest cannot shut down.
 SMALL_GUEST = 'firmware = "bios"\nshutdown_timeout = "1s"\n'
 PURGE = 'on_destroy = "purge"\n'
+DETACH = "detach_disks = true\n"
 IMAGE = f'resource "baton_image" "base" {{\nname = "base"\nvolume = "{VOLUME}"\nfile = "debian.qcow2"\n}}\n'
 
 
@@ -258,11 +259,38 @@ def test_every_setting_can_be_set_imported_and_removed(tofu: Tofu, admin: Rest) 
     assert admin.get("/v1/vms/db")["spec"] == {**plain, "nics": []}
 
 
+def test_secrets_reach_the_cluster_but_not_the_state(tofu: Tofu, admin: Rest) -> None:
+    def apply(body: str) -> Json:
+        tofu.apply(vm(disk(0) + f"cloud_init {{\n{body}\n}}"))
+        state = (tofu.directory / "terraform.tfstate").read_text()
+        assert "planted" not in state
+        assert "$6$" not in state
+        data: Json = admin.get("/v1/vms/db")["cloud_init"]
+        return data
+
+    first = apply('password = "planted-1"')["options"]["password"]
+    assert apply('password = "planted-2"\ngeneration = 1')["options"]["password"] not in (first, None)
+    data = apply('user_data = "#cloud-config\\nruncmd: [planted]"')
+    assert ("planted" in data["user_data"], data["options"]["password"]) == (True, None)
+    assert "planted" not in str(apply(f'ssh_keys = ["{SSH_KEY}"]'))
+
+
+def test_a_lower_retention_needs_prune(tofu: Tofu, admin: Rest) -> None:
+    def schedule(body: str) -> str:
+        return f'resource "baton_snapshot_schedule" "it" {{\nname = "it"\ntags = ["db"]\nevery = "1d"\n{body}\n}}'
+
+    tofu.apply(schedule("keep_last = 2\nkeep_daily = 7"))
+    assert "E-CONSENT" in tofu.refusal(schedule("keep_last = 2"))
+    tofu.apply(schedule("keep_last = 2\nprune = true"))
+    assert admin.get("/v1/snapshot-schedules/it")["spec"]["retention"]["daily"] == 0
+
+
 def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
     boot = disk(0, "image = baton_image.base.name")
     tofu.apply(IMAGE + vm(boot + disk(1) + disk(2)))
     before = files(admin)
-    assert f"{before[1]} is kept" in tofu.apply(IMAGE + vm(boot + disk(2)))
+    assert "would be detached" in tofu.refusal(IMAGE + vm(boot + disk(2)))
+    assert f"{before[1]} is kept" in tofu.apply(IMAGE + vm(DETACH + boot + disk(2)))
     assert files(admin) == {0: before[0], 2: before[2]}
     devices = boot + disk(2) + disk(3, f'file = "{before[1]}"')
     tofu.apply(IMAGE + vm(devices))
@@ -287,7 +315,7 @@ def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
 def test_a_forced_replacement_keeps_an_attached_file(tofu: Tofu, admin: Rest, has_snapshot: bool) -> None:
     tofu.apply(vm(PURGE + disk(0) + disk(1)))
     before = files(admin)
-    tofu.apply(vm(PURGE + disk(0)))
+    tofu.apply(vm(PURGE + DETACH + disk(0)))
     devices = disk(0) + disk(1, f'file = "{before[1]}"')
     tofu.apply(vm(PURGE + devices))
     if has_snapshot:
@@ -312,19 +340,6 @@ def test_a_replacement_needs_an_applied_keep_for_its_own_disk(tofu: Tofu, admin:
     tofu.apply(keeping)
     tofu.run("apply", "-auto-approve", "-replace=baton_vm.db")
     assert files(admin)[1] == own
-
-
-def test_only_a_purge_deletes_disks_without_a_trash(tofu: Tofu, admin: Rest) -> None:
-    retention_s = admin.get("/v1/settings")["trash_retention_s"]
-    tofu.apply(vm(disk(0)))
-    admin.call("PATCH", "/v1/settings", {"trash_retention_s": 0})
-    try:
-        assert "has no trash" in tofu.refusal("")
-        assert files(admin)
-        tofu.apply(vm(PURGE + disk(0)))
-        tofu.apply("")
-    finally:
-        admin.call("PATCH", "/v1/settings", {"trash_retention_s": retention_s})
 
 
 def test_a_running_vm_restarts_only_when_allowed(tofu: Tofu, admin: Rest) -> None:

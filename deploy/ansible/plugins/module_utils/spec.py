@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import copy
 import re
+from collections.abc import Iterator
 from typing import Any
 
 from .client import BatonError, Json
 
 UNIT_BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
+# The fields of a VM that may hold a guest's secrets.
+SECRETS = ("password", "user_data", "network_config", "cmdline")
 
 
 def for_request(spec: Json) -> Json:
@@ -38,11 +41,21 @@ def planned(reply: Json) -> Json:
     return spec
 
 
-def detached_disks(before: Json, after: Json) -> list[str]:
-    def names(spec: Json) -> set[str]:
-        return {f"{disk['volume']}:{disk['path']}" for disk in spec["disks"]}
+def secrets(value: Any) -> Iterator[str]:
+    """Yields the values of all secret fields, at any depth."""
+    if isinstance(value, dict):
+        for key, member in value.items():
+            yield from [str(member)] if key in SECRETS and member else secrets(member)
+    elif isinstance(value, list):
+        for element in value:
+            yield from secrets(element)
 
-    return sorted(names(before) - names(after))
+
+def without_secrets(value: Any) -> Any:
+    """Returns a copy in which all secret fields are null. In a request, such a field keeps its value."""
+    if isinstance(value, dict):
+        return {key: None if key in SECRETS else without_secrets(member) for key, member in value.items()}
+    return [without_secrets(element) for element in value] if isinstance(value, list) else value
 
 
 def _convert_size(parent: Any, key: str, unit_bytes: int) -> None:

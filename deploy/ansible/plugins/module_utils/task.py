@@ -9,6 +9,7 @@ from dataclasses import fields
 from ansible.module_utils.basic import AnsibleModule, env_fallback
 
 from .client import BatonError, Client, Connection, Json
+from .spec import secrets, without_secrets
 
 POLL_INTERVAL_S = 0.5
 
@@ -22,6 +23,18 @@ COMMON_OPTIONS: Json = {
     "wait_timeout": {"type": "int", "default": 600},
     "reason": {"type": "str"},
 }
+
+
+class Module(AnsibleModule):  # type: ignore[misc]
+    """Keeps the secrets inside an option out of all output. `no_log` would hide every value of the option."""
+
+    def __init__(self, options: Json) -> None:
+        super().__init__(argument_spec=options, supports_check_mode=True)
+        self.no_log_values.update(secrets(self.params))
+
+    def log(self, msg: str, log_args: Json | None = None) -> None:
+        # The constructor logs the arguments, before their secrets are known.
+        super().log(msg if log_args is None else "Invoked")
 
 
 class Task:
@@ -49,12 +62,12 @@ class Task:
 
 
 def run_module(options: Json, reconcile: Callable[[Task], None]) -> None:
-    module = AnsibleModule(argument_spec={**COMMON_OPTIONS, **options}, supports_check_mode=True)
+    module = Module({**COMMON_OPTIONS, **options})
     result: Json = {"changed": False}
     try:
         reconcile(Task(module, result))
     except BatonError as error:
-        module.fail_json(msg=str(error), code=error.code, **result)
+        module.fail_json(msg=str(error), code=error.code, **without_secrets(result))
     if not module._diff:
         result.pop("diff", None)
-    module.exit_json(**result)
+    module.exit_json(**without_secrets(result))

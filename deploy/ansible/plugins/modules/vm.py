@@ -28,13 +28,14 @@ options:
     default: present
   spec:
     description:
-      - The complete specification, as for C(clusterctl vm apply). An omitted field gets its default.
+      - The specification, as for C(clusterctl vm apply). An omitted field keeps its value, and an empty one clears it.
+      - Passwords, cloud-init data and kernel command lines are not logged, and are null in the result and the diff.
       - Disks without a C(path) and NICs without a C(mac) match existing ones by serial, slot, network or order.
       - Sizes, rates and durations accept units, such as C(4GiB). C(os_defaults) is not supported.
       - Required to create a VM. Without it, only the power state changes.
     type: dict
   detach_disks:
-    description: Allow O(spec) to omit disks that the VM has. Their files are kept.
+    description: Allow the list of disks in O(spec) to omit disks that the VM has. Their files are kept.
     type: bool
     default: false
   force:
@@ -43,6 +44,10 @@ options:
     default: false
   keep_disks:
     description: Keep the disk files when the VM is deleted.
+    type: bool
+    default: false
+  purge:
+    description: Delete the disks permanently instead of moving them to the trash.
     type: bool
     default: false
 """
@@ -92,6 +97,7 @@ OPTIONS: Json = {
     "detach_disks": {"type": "bool", "default": False},
     "force": {"type": "bool", "default": False},
     "keep_disks": {"type": "bool", "default": False},
+    "purge": {"type": "bool", "default": False},
 }
 
 
@@ -137,16 +143,13 @@ class VmTask:
     def update(self, vm: Json) -> None:
         if self.task.options["spec"] is None:
             return
-        spec = specs.for_request(self.task.options["spec"])
-        plan = self.task.client.change("PUT", self.path, {"spec": spec, "dry_run": True}, revision=vm["defined"])
+        body = {"spec": specs.for_request(self.task.options["spec"]), "detach_disks": self.task.options["detach_disks"]}
+        plan = self.task.client.change("PUT", self.path, {**body, "dry_run": True}, revision=vm["defined"])
         before, after = specs.configured(plan["before"]), specs.planned(plan)
         if before == after:
             return
-        detached = specs.detached_disks(before, after)
-        if detached and not self.task.options["detach_disks"]:
-            raise BatonError(f"`spec` omits {', '.join(detached)}; to detach disks, set `detach_disks: true`")
         if not self.task.check_mode:
-            self.apply({"spec": spec}, vm["defined"])
+            self.apply(body, vm["defined"])
         self.task.result["changed"] = True
         self.after["spec"] = after
 
@@ -181,7 +184,8 @@ class VmTask:
         self.stop(self.vm)
         if not self.task.check_mode:
             self.task.poll(self.path, until_stopped)
-        self.send("DELETE", "", None, keep_disks="true" if self.task.options["keep_disks"] else "false")
+        fate = {name: str(self.task.options[name]).lower() for name in ("keep_disks", "purge")}
+        self.send("DELETE", "", None, **fate)
         self.after.clear()
         self.after.update(summary(None))
 

@@ -91,10 +91,12 @@ impl Provider {
             decode(request.prior.as_ref())?,
             decode(request.planned.as_ref())?,
         );
+        let config = decode(request.config.as_ref())?;
         let mut change = Change {
             client,
             prior: &prior,
             planned: &planned,
+            config: &config,
             created: None,
             warnings: Vec::new(),
         };
@@ -145,6 +147,7 @@ fn describe(block: &Block) -> wire::Block {
         optional: !matches!(it.mode, Mode::Required | Mode::Computed),
         computed: !matches!(it.mode, Mode::Required | Mode::Optional),
         sensitive: it.is_sensitive,
+        write_only: it.is_write_only,
     });
     let nested = block.nested.iter().map(|it| wire::NestedBlock {
         name: it.name.to_owned(),

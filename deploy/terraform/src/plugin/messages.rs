@@ -52,6 +52,7 @@ messages! {
         optional: bool = (bool, tag = "5");
         computed: bool = (bool, tag = "6");
         sensitive: bool = (bool, tag = "7");
+        write_only: bool = (bool, tag = "11");
     }
     NestedBlock {
         name: String = (string, tag = "1");

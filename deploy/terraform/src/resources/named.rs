@@ -92,6 +92,7 @@ fn schedule() -> Vec<Attribute> {
         attribute("keep_daily", Kind::Number, "Keep the last one of each of this many days.").at("/retention/daily"),
         attribute("keep_weekly", Kind::Number, "Keep the last one of each of this many weeks.").at("/retention/weekly"),
         attribute("keep_monthly", Kind::Number, "Keep the last one of each of this many months.").at("/retention/monthly"),
+        attribute("prune", Kind::Bool, "Allow a lower retention, which deletes what it no longer keeps.").default(false),
     ]
 }
 
@@ -172,12 +173,13 @@ impl Resource for Named {
         };
         self.schema()
             .write(change.prior, change.planned, &mut definition)?;
-        let sent = change.client.send(
-            Method::PUT,
-            &self.path(name),
-            Body::Json(&definition),
-            condition,
-        );
+        let mut path = self.path(name);
+        if change.planned["prune"] == true {
+            path.push_str("?prune=true");
+        }
+        let sent = change
+            .client
+            .send(Method::PUT, &path, Body::Json(&definition), condition);
         change
             .warnings
             .extend(sent.map_err(|error| error.or_exists(name))?.warning);

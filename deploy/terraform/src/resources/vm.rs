@@ -43,6 +43,7 @@ impl Resource for Vm {
 
     fn apply(&self, change: &mut Change<'_>) -> Result<Value> {
         let planned = with_image_sizes(change.client, change.planned)?;
+        let planned = spec::with_secrets(change.prior, planned, change.config);
         let id = match change.prior {
             Value::Null => create(change, &planned)?,
             prior => update(change, &planned).map(|()| prior["id"].clone())?,
@@ -99,7 +100,8 @@ fn update(change: &mut Change<'_>, planned: &Value) -> Result<()> {
         power::stop(client, &path)?;
     }
     let current = client.get(&path)?;
-    let body = json!({ "spec": spec::changed(prior, planned, &current.json)? });
+    let spec = spec::changed(prior, planned, &current.json)?;
+    let body = json!({ "spec": spec, "detach_disks": planned["detach_disks"] });
     let applied = client.send(
         Method::PUT,
         &path,

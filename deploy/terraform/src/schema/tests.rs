@@ -71,7 +71,7 @@ fn only_changed_attributes_are_written() {
     block().write(&prior, &planned, &mut object).unwrap();
     assert_eq!(
         object,
-        json!({"size_bytes": 2_u64 << 30, "limits": {}, "on": false, "other": 1})
+        json!({"size_bytes": 2_u64 << 30, "limits": {"iops": ""}, "on": false, "other": 1})
     );
 }
 

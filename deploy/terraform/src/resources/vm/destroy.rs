@@ -32,10 +32,6 @@ pub fn run(change: &mut Change<'_>) -> Result<()> {
     let mut keeps =
         prior["on_destroy"] == "keep" || attached.contains(&vm.json["spec"]["disks"][0]);
     let purges = prior["on_destroy"] == "purge";
-    let is_deleted = |disk: &Value| disk["path"] != DEVICE_PATH && !attached.contains(disk);
-    if !keeps && !purges && disks(&vm.json).any(is_deleted) {
-        require_trash(&name, &client.get("/v1/settings")?.json)?;
-    }
     if purges && attached.is_empty() && !may_survive_purge(&vm.json) {
         power::power_off(client, &path)?
     } else {
@@ -83,7 +79,7 @@ pub fn attached_disks(prior: &Value, view: &Value) -> Vec<Value> {
 
 /// Returns the changed VM. Its deletion keeps these files even if their removal is still pending.
 fn detach(client: &Client, path: &str, vm: &Reply, disks: &[Value]) -> Result<Reply> {
-    let body = json!({ "spec": spec::without_disks(&vm.json, disks) });
+    let body = json!({ "spec": spec::without_disks(&vm.json, disks), "detach_disks": true });
     client.send(
         Method::PUT,
         path,
@@ -91,16 +87,6 @@ fn detach(client: &Client, path: &str, vm: &Reply, disks: &[Value]) -> Result<Re
         Condition::Unchanged(&vm.etag),
     )?;
     client.get(path)
-}
-
-pub fn require_trash(vm: &str, settings: &Value) -> Result<()> {
-    if settings["trash_retention_s"].as_u64() > Some(0) {
-        return Ok(());
-    }
-    let problem = format!(
-        "the cluster has no trash, so the disks of {vm} would be deleted permanently; run `clusterctl cluster set trash_retention_s=3d`, or first apply `on_destroy = \"purge\"` or `\"keep\"`"
-    );
-    Err(Error::invalid("on_destroy", problem))
 }
 
 /// Whether a purge may leave storage that the guest writes to: a device, a LUN, or a disk that is being detached.

@@ -23,6 +23,14 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
             .collect();
     }
     state["cloud_init"] = schema::cloud_init().plan(&prior["cloud_init"], &config["cloud_init"]);
+    if config["cloud_init"].is_object() && !is_unknown(&config["cloud_init"]) {
+        for (secret, is_set) in schema::SECRETS {
+            state["cloud_init"][is_set] = match &config["cloud_init"][secret] {
+                value if is_unknown(value) => unknown(),
+                value => (!text(value).is_empty()).into(),
+            };
+        }
+    }
     let has_file = (elements(&config["disk"]).iter()).any(|it| !it["file"].is_null());
     // A tainted VM is planned like a new one, and destroyed first.
     if prior.is_null() && has_file && state["on_destroy"] != "keep" {
@@ -119,6 +127,11 @@ fn review_disks(prior: &Value, plan: &mut Plan) -> Result<()> {
         let disk = same_disk(before, disks);
         let subject = format!("the disk in slot {} of {vm}", before["slot"]);
         let file = format!("{}:{}", text(&before["volume"]), text(&before["file"]));
+        if disk.is_null() && !is_uncertain && plan.state["detach_disks"] == false {
+            let problem =
+                format!("{subject} would be detached; to allow that, set this attribute to true");
+            return Err(Error::invalid("detach_disks", problem));
+        }
         if disk.is_null() {
             let verb = if is_uncertain { "may be" } else { "is" };
             plan.warnings.push(format!(

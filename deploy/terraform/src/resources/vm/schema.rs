@@ -42,6 +42,7 @@ pub fn vm() -> Block {
 
         attribute("running", Bool, "Whether it should run. Default: true.").default(true),
         attribute("allow_restart", Bool, "Restart it when a change needs that. Otherwise the change waits for its next start.").default(false),
+        attribute("detach_disks", Bool, "Allow removing a `disk` block, which detaches the disk and keeps its file.").default(false),
         attribute("wait_for_address", Bool, "After a start, wait until the guest agent reports an address.").default(false),
         attribute("on_destroy", Word(&["trash", "keep", "purge"]), "Whether destroying it moves its disks to the trash (the default), keeps them as files, or deletes them permanently.").default("trash"),
         attribute("node", Text, "The node that runs it.").computed(),
@@ -86,22 +87,29 @@ pub fn nic() -> Block {
         attribute("mtu", Number, "The MTU that is advertised to the guest.").at("/mtu"),
         attribute("rate", Rate, "The limit in each direction, such as `100Mbit/s`.").at("/rate_bytes_s"),
         attribute("link_down", Bool, "Disconnect it.").default(false).at("/link_down"),
+        attribute("trusted", Bool, "Exempt it from the default guards, for a router or a nested host.").at("/trusted"),
         attribute("guards", Set, "Port security: any of `mac`, `ip`, `dhcp` and `router`.").at("/security/guards"),
         attribute("allowed_addresses", List, "The only source addresses, subnets or ranges that a guest may use.").at("/security/addresses"),
         attribute("rules", List, "Stateless rules, such as `deny out tcp remote-port 25`.").at("/security/rules"),
     ])
 }
 
+/// The write-only attributes of [`cloud_init`], each with the attribute that records whether it is set.
+pub const SECRETS: [(&str, &str); 2] =
+    [("password", "has_password"), ("user_data", "has_user_data")];
+
 #[rustfmt::skip]
 pub fn cloud_init() -> Block {
     Block::new("The data that cloud-init applies at the first boot.", vec![
         attribute("user", Text, "The user that gets the keys and the password. Default: the image's.").at("/options/user"),
         attribute("ssh_keys", SshKeys, "Public keys in OpenSSH's format.").at("/options/ssh_keys"),
-        attribute("password", Text, "The user's password, or its SHA-crypt hash.").sensitive().at("/options/password"),
+        attribute("password", Text, "The user's password, or its SHA-crypt hash. To change it, raise `generation`.").write_only().at("/options/password"),
         attribute("addresses", List, "Static addresses of the first NIC, such as `10.0.0.5/24`.").at("/options/addresses"),
         attribute("gateways", List, "The default gateways.").at("/options/gateways"),
         attribute("dns", List, "The DNS servers.").at("/options/dns"),
-        attribute("user_data", Text, "A cloud-config or script, instead of `user`, `ssh_keys` and `password`.").sensitive().at("/user_data"),
+        attribute("user_data", Text, "A cloud-config or script, instead of `user`, `ssh_keys` and `password`. To change it, raise `generation`.").write_only().at("/user_data"),
+        attribute("has_password", Bool, "Whether `password` is set.").computed(),
+        attribute("has_user_data", Bool, "Whether `user_data` is set.").computed(),
         attribute("network_config", Text, "A network configuration, instead of `addresses`.").sensitive().at("/network_config"),
         attribute("generation", Number, "Raise it to run cloud-init again at the next start.").chosen().at("/generation"),
     ])

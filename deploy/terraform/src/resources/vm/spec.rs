@@ -24,14 +24,24 @@ pub fn new(planned: &Value) -> Result<Value> {
     Ok(spec)
 }
 
+/// Adds the write-only attributes to a plan that changes the cloud-init block. One that was removed becomes empty.
+pub fn with_secrets(prior: &Value, mut planned: Value, config: &Value) -> Value {
+    if planned["cloud_init"].is_null() || planned["cloud_init"] == prior["cloud_init"] {
+        return planned;
+    }
+    for (secret, is_set) in schema::SECRETS {
+        let value = text(&config["cloud_init"][secret]);
+        if !value.is_empty() || prior["cloud_init"][is_set] == true {
+            planned["cloud_init"][secret] = value.into();
+        }
+    }
+    planned
+}
+
 /// Applies a plan to a VM's current specification. Whatever the plan does not show stays, even if it is newer.
 pub fn changed(prior: &Value, planned: &Value, view: &Value) -> Result<Value> {
     let mut spec = wanted(view);
     schema::vm().write(prior, planned, &mut spec)?;
-    if planned["notes"].is_null() && !prior["notes"].is_null() {
-        // Omitted notes would stay.
-        spec["notes"] = "".into();
-    }
     spec["disks"] = disks(&prior["disk"], &planned["disk"], &spec["disks"])?;
     spec["nics"] = nics(&prior["nic"], &planned["nic"], &spec["nics"])?;
     spec["nic_slots"] = json!([]);
@@ -46,7 +56,7 @@ pub fn changed(prior: &Value, planned: &Value, view: &Value) -> Result<Value> {
             &mut cloud_init,
         )?;
     } else if !prior["cloud_init"].is_null() {
-        cloud_init = Value::Null;
+        cloud_init = "".into();
     }
     // The options make the cluster write the network configuration for the current first NIC.
     if planned["cloud_init"] != prior["cloud_init"] || planned["nic"] != prior["nic"] {
@@ -211,12 +221,7 @@ fn read_cloud_init(prior: &Value, view: &Value) -> Value {
         return Value::Null;
     }
     let mut state = schema::cloud_init().read(prior, current);
-    // The cluster stores only a hash.
-    let is_plain = prior["password"]
-        .as_str()
-        .is_some_and(|it| !it.is_empty() && !it.starts_with('$'));
-    if is_plain && !state["password"].is_null() {
-        state["password"] = prior["password"].clone();
-    }
+    state["has_password"] = (!text(&current["options"]["password"]).is_empty()).into();
+    state["has_user_data"] = (!text(&current["user_data"]).is_empty()).into();
     state
 }

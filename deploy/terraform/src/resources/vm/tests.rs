@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::destroy::{attached_disks, may_survive_purge, require_trash};
+use super::destroy::{attached_disks, may_survive_purge};
 use super::{Vm, schema, spec};
 use crate::error::Result;
 use crate::resources::{self, Plan};
@@ -98,14 +98,6 @@ fn another_file_in_a_slot_does_not_inherit_the_image() {
 }
 
 #[test]
-fn the_trash_must_exist() {
-    assert!(require_trash("db", &json!({"trash_retention_s": 60})).is_ok());
-    for settings in [json!({"trash_retention_s": 0}), json!({})] {
-        assert!(require_trash("db", &settings).is_err());
-    }
-}
-
-#[test]
 fn a_plan_says_when_keep_takes_effect() {
     let planned = plan(|config| config["on_destroy"] = "keep".into()).unwrap();
     assert!(planned.warnings[0].contains("from the next run"));
@@ -118,7 +110,13 @@ fn an_imported_vm_needs_no_change() {
 
 #[test]
 fn removing_a_middle_disk_detaches_only_that_one() {
-    let plan = plan(|config| remove(&mut config["disk"], 1)).unwrap();
+    let refused = plan(|config| remove(&mut config["disk"], 1)).err().unwrap();
+    assert!(refused.to_string().starts_with("detach_disks"), "{refused}");
+    let plan = plan(|config| {
+        remove(&mut config["disk"], 1);
+        config["detach_disks"] = true.into();
+    });
+    let plan = plan.unwrap();
     assert_eq!(
         plan.warnings,
         ["the disk in slot 1 of db is detached, and its file a:logs is kept"]
@@ -228,6 +226,17 @@ fn a_written_value_overrides_the_profile_of_the_os() {
     assert_eq!(
         spec["os_defaults"]["except"],
         json!(["tpm", "disks[1].bus"])
+    );
+}
+
+#[test]
+fn an_upgrade_removes_secrets_from_the_state() {
+    let stored = json!({"cloud_init": {"password": "planted", "user_data": "planted"}});
+    assert!(
+        !schema::vm()
+            .conform(&stored)
+            .to_string()
+            .contains("planted")
     );
 }
 
