@@ -289,6 +289,7 @@ pub fn change(request_id: Option<String>, reason: &str) -> Change {
         request_id: request_id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string()),
         reason: reason.to_owned(),
         actor: user,
+        clear: Vec::new(),
     }
 }
 

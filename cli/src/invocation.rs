@@ -43,6 +43,14 @@ impl Context {
         Some(change)
     }
 
+    /// Returns the metadata for a request with a whole object, which the command has read and edited. The server
+    /// would otherwise keep the values that the command has cleared.
+    pub(crate) fn replacement(&self) -> Option<proto::admin::Change> {
+        let mut change = self.change()?;
+        change.clear.push(proto::update::ALL.to_owned());
+        Some(change)
+    }
+
     /// Prints `value` as JSON or YAML, or `words` in text mode.
     pub(crate) fn show(
         &self,

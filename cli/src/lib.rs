@@ -20,7 +20,7 @@
 //! | [`contexts`] | Saved connections |
 //! | `logins` | The contexts that hold a session |
 //! | `invocation` | [`Context`], the global options |
-//! | `replacement` | Confirms the settings that a change drops |
+//! | `update` | Changes the given options of an object |
 //! | `port_security` | The port security options of networks and NICs |
 //! | `action` | A parsed command |
 //! | `backup_directory` | Local backup directories |
@@ -59,12 +59,12 @@ mod password;
 mod port_security;
 pub mod private_file;
 mod prompt;
-mod replacement;
 #[cfg(test)]
 mod shared_examples;
 pub mod span;
 mod text_file;
 mod tree;
+mod update;
 pub mod upload;
 mod user_data;
 mod value_error;
@@ -169,7 +169,7 @@ pub struct Args {
     /// applying the change again.
     #[arg(long, global = true, help_heading = GLOBAL)]
     request_id: Option<String>,
-    /// Answer yes to all confirmation prompts.
+    /// Answer yes to prompts. A side effect that loses data needs its own flag.
     #[arg(long, short = 'y', global = true, help_heading = GLOBAL)]
     yes: bool,
     /// Return as soon as the work is accepted; follow it with `operation wait`.

@@ -10,6 +10,7 @@ mod access;
 pub(crate) mod alerts;
 mod backend;
 mod cluster;
+mod consent;
 mod discovery;
 mod error;
 mod host_shutdown;

@@ -32,5 +32,6 @@ pub fn change(reason: &str) -> Option<Change> {
         request_id: uuid::Uuid::new_v4().to_string(),
         reason: reason.into(),
         actor: String::new(),
+        clear: Vec::new(),
     })
 }

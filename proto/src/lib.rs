@@ -11,6 +11,7 @@
 //! | `hardware` | Converts hardware options to and from the model |
 //! | `secrets` | Hides secrets from debug output |
 //! | [`confirm`] | Metadata for quorum-confirmed reads |
+//! | [`update`] | The fields that a JSON object mentions |
 //! | [`pages`] | Reads paginated lists |
 //! | [`pipe`] | Byte streams over gRPC |
 //! | [`typeahead`] | Resends console input after a migration |
@@ -77,6 +78,7 @@ pub mod token;
 pub mod typeahead;
 mod unary;
 pub mod unix;
+pub mod update;
 pub mod words;
 pub mod yaml_nesting;
 

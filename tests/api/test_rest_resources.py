@@ -132,7 +132,7 @@ def test_disks_keep_their_names_and_files(admin: Rest) -> None:
     boot, logs, data = disk(), disk(slot=1, serial="LOGS"), disk(slot=2, serial="DATA")
     admin.call("PUT", "/v1/vms/parts", {"spec": qemu_spec(boot, logs, data, firmware="uefi")})
     before = files()
-    admin.call("PUT", "/v1/vms/parts", {"spec": qemu_spec(boot, data, firmware="uefi")})
+    admin.call("PUT", "/v1/vms/parts", {"spec": qemu_spec(boot, data, firmware="uefi"), "detach_disks": True})
     assert files() == {name: before[name] for name in ("disk-0", "DATA")}
 
     outdated = etag(admin, f"{path}/DATA")

@@ -8,7 +8,7 @@ use proto::admin::{MailGetRequest, MailSetRequest, MailSettings, MailTestRequest
 
 use super::sign_in::{AuthorityArgs, authorities, lines, update};
 use crate::client::CliError;
-use crate::{Context, output, password, replacement};
+use crate::{Context, output, password};
 
 /// Subcommands of `mail`.
 #[derive(Debug, Subcommand)]
@@ -68,15 +68,11 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             let before = api.mail_get(MailGetRequest {}).await?.into_inner().mail;
             let before = before.unwrap_or_default();
             let mail = args.apply(before.clone())?;
-            let (old, new) = (&before.recipients, &mail.recipients);
-            if !replacement::confirm_list(c, "alert mail", "--to", old, new)? {
-                return Ok(ExitCode::FAILURE);
-            }
             let file = args.password_file.as_deref();
             let read = || password::read("SMTP password", file, "--password-file FILE");
             let is_needed = file.is_some() || needs_password(&before, &mail);
             let request = MailSetRequest {
-                change: c.change(),
+                change: c.replacement(),
                 password: is_needed.then(read).transpose()?,
                 mail: Some(mail),
             };

@@ -9,32 +9,19 @@ use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output;
 use crate::port_security;
-use crate::replacement::{self, options};
+use crate::update::not_found;
 use crate::value_error::ValueError;
 
 /// Subcommands of `network`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace a VM network. To change single options, use `network update`.
+    /// Add a VM network. If it exists, omitted options keep their values.
     #[command(alias = "set")]
     #[command(after_help = "\
 Examples:
   clusterctl network add prod --bridge br0
   clusterctl network add dmz --bridge br0 --vlan 20 --on n2=br1")]
-    Add {
-        /// The network's name.
-        name: String,
-        /// The Linux bridge that carries the network on the nodes.
-        #[arg(long)]
-        bridge: String,
-        /// Put guests in this VLAN; guests see untagged traffic. The bridge must filter VLANs
-        /// (`vlan_filtering 1`).
-        #[arg(long, value_name = "NUMBER")]
-        vlan: Option<u32>,
-        /// Use a different bridge on one node. Can be repeated.
-        #[arg(long, value_name = "NODE=BRIDGE", value_parser = on_node)]
-        on: Vec<(String, String)>,
-    },
+    Add(Options),
     /// List networks.
     #[command(alias = "ls")]
     List,
@@ -54,12 +41,19 @@ Examples:
   clusterctl network update dmz --vlan off
   clusterctl network update dmz --guards mac,dhcp,router --rules 'deny 10.9.0.0/16'")]
 pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
     /// The network's name.
     name: String,
-    /// The Linux bridge that carries the network on the nodes.
+    /// The Linux bridge that carries the network on the nodes. Required for a new network.
     #[arg(long)]
     bridge: Option<String>,
-    /// Put guests in this VLAN, or in none with `off`.
+    /// Put guests in this VLAN, or in none with `off`. Guests see untagged traffic. The bridge must filter VLANs
+    /// (`vlan_filtering 1`).
     #[arg(long, value_name = "NUMBER", value_parser = vlan)]
     vlan: Option<Vlan>,
     /// Use a different bridge on one node, or the network's own with `NODE=`. Other nodes keep theirs. Can be repeated.
@@ -119,23 +113,10 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 ),
             )
         }
-        Command::Add {
-            name,
-            bridge,
-            vlan,
-            on,
-        } => {
-            let networks = list(&mut connection).await?;
-            let before = networks.iter().find(|it| it.name == name);
-            let network = Network {
-                name,
-                bridge,
-                vlan,
-                elsewhere: on.into_iter().collect(),
-                security: None,
-                vms: 0,
-            };
-            save(c, &mut connection, before, network).await
+        Command::Add(options) => {
+            let mut networks = list(&mut connection).await?.into_iter();
+            let before = networks.find(|it| it.name == options.name);
+            save(c, &mut connection, before.unwrap_or_default(), options).await
         }
         Command::Remove { name } => {
             let words = format!("✔ removed network {name}");
@@ -156,15 +137,28 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let networks = list(&mut connection).await?;
-    let Some(before) = networks.iter().find(|it| it.name == args.name) else {
-        return Err(replacement::not_found(
-            &format!("network {}", args.name),
-            "network",
-        ));
-    };
+    let (name, networks) = (&args.options.name, list(&mut connection).await?);
+    let before = networks.into_iter().find(|it| it.name == *name);
+    let before = before.ok_or_else(|| not_found(&format!("network {name}"), "network"))?;
+    save(c, &mut connection, before, args.options).await
+}
+
+async fn list(connection: &mut Connection) -> Result<Vec<Network>, CliError> {
+    let reply = connection.api.network_list(NetworkListRequest::default());
+    Ok(reply.await?.into_inner().networks)
+}
+
+async fn save(
+    c: &Context,
+    connection: &mut Connection,
+    before: Network,
+    args: Options,
+) -> Result<ExitCode, CliError> {
+    if before.bridge.is_empty() && args.bridge.is_none() {
+        return Err(CliError::local("a new network needs --bridge BRIDGE"));
+    }
     // A network still lists the nodes that were removed, which a request cannot name.
-    let nodes = super::node::list(&mut connection).await?;
+    let nodes = super::node::list(connection).await?;
     let mut elsewhere = before.elsewhere.clone();
     elsewhere.retain(|node, _| nodes.iter().any(|it| it.name == *node));
     for (node, bridge) in args.on {
@@ -188,44 +182,18 @@ pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, Cl
             port_security::set(edited, list, &given.join(","));
         }
     }
-    port_security::require_level(&mut connection, security.as_ref()).await?;
+    port_security::require_level(connection, security.as_ref()).await?;
     let network = Network {
-        name: args.name,
-        security,
-        bridge: args.bridge.unwrap_or_else(|| before.bridge.clone()),
+        name: args.name.clone(),
+        security: security.or(before.security),
+        bridge: args.bridge.unwrap_or(before.bridge),
         vlan: args.vlan.map_or(before.vlan, |it| it.0),
         elsewhere,
         vms: 0,
     };
-    save(c, &mut connection, Some(before), network).await
-}
-
-async fn list(connection: &mut Connection) -> Result<Vec<Network>, CliError> {
-    let reply = connection.api.network_list(NetworkListRequest::default());
-    Ok(reply.await?.into_inner().networks)
-}
-
-async fn save(
-    c: &Context,
-    connection: &mut Connection,
-    before: Option<&Network>,
-    network: Network,
-) -> Result<ExitCode, CliError> {
-    let name = network.name.clone();
-    let (mut old, mut new) = (
-        before.map(as_options).unwrap_or_default(),
-        as_options(&network),
-    );
-    // A request without port security keeps it.
-    if network.security.is_some() {
-        old.extend(before.map(security_options).unwrap_or_default());
-        new.extend(security_options(&network));
-    }
-    if !replacement::confirm(c, &format!("network {name}"), &old, &new)? {
-        return Ok(ExitCode::FAILURE);
-    }
+    let name = args.name;
     let request = NetworkSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         network: Some(network),
         remove: false,
         create_only: false,
@@ -241,22 +209,6 @@ async fn save(
         eprintln!("warning: {warning}");
     }
     c.print(&done, words)
-}
-
-fn as_options(network: &Network) -> Vec<String> {
-    [
-        options("--bridge", [&network.bridge]),
-        options("--vlan", network.vlan),
-        options("--on", node_bridges(network)),
-    ]
-    .concat()
-}
-
-fn security_options(network: &Network) -> Vec<String> {
-    let lists = port_security::lists(network.security.as_ref());
-    lists
-        .flat_map(|(name, items)| options(&format!("--{name}"), items))
-        .collect()
 }
 
 fn node_bridges(network: &Network) -> Vec<String> {

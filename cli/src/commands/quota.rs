@@ -71,7 +71,7 @@ const HEADER: [&str; 5] = ["TAG", "VCPUS", "MEMORY", "STORAGE", "MAX PRIORITY"];
 pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut api = c.connect().await?.quotas;
     let request = |tag: &str, quota| QuotaSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         tag: tag.to_owned(),
         quota,
     };

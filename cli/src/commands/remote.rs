@@ -14,7 +14,7 @@ use proto::token::Secret;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{parse_bytes, parse_mib};
 use crate::output::{self, Format};
-use crate::replacement::{self, list_or, options};
+use crate::update::{list_or, not_found};
 use crate::value_error::ValueError;
 use crate::{Context, span};
 
@@ -104,7 +104,7 @@ pub(super) struct Limit(pub(super) Option<u64>);
 
 pub(super) fn limit<E>(text: &str, parse: fn(&str) -> Result<u64, E>) -> Result<Limit, E> {
     match text.trim().to_ascii_lowercase().as_str() {
-        "unlimited" | "none" => Ok(Limit(None)),
+        "" | "unlimited" | "none" => Ok(Limit(None)),
         _ => parse(text).map(|max| Limit(Some(max))),
     }
 }
@@ -137,20 +137,13 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             allowance,
             ttl,
         } => {
-            let allowance = allowance.over(Allowance::default());
-            let remotes = list(&mut connection, true).await?;
-            // Pairing again without options keeps a paired remote's allowance.
-            let is_replaced = |it: &RemoteView| {
-                it.name == name && (it.state == "invited" || allowance != Allowance::default())
-            };
-            let before = remotes.into_iter().find(is_replaced);
-            let before = before.and_then(|it| it.allowance).unwrap_or_default();
-            let (old, new) = (as_options(&before), as_options(&allowance));
-            if !replacement::confirm(c, &format!("remote {name}"), &old, &new)? {
-                return Ok(ExitCode::FAILURE);
-            }
+            let mut remotes = list(&mut connection, true).await?.into_iter();
+            let before = remotes
+                .find(|it| it.name == name)
+                .and_then(|it| it.allowance);
+            let allowance = allowance.over(before.unwrap_or_default());
             let request = RemoteAddRequest {
-                change: c.change(),
+                change: c.replacement(),
                 name: name.clone(),
                 token: pairing_token
                     .map(|it| it.expose().to_owned())
@@ -173,14 +166,9 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Set { name, allowance } => {
             let before = find(&mut connection, &name, true).await?.allowance;
-            let before = before.unwrap_or_default();
-            let (old, allowance) = (lists(&before), allowance.over(before));
-            if !replacement::confirm(c, &format!("remote {name}"), &old, &lists(&allowance))? {
-                return Ok(ExitCode::FAILURE);
-            }
-            let allowance = Some(allowance);
+            let allowance = Some(allowance.over(before.unwrap_or_default()));
             let text = format!("✔ VMs from {name} {}", may_use(allowance.as_ref(), &name));
-            let change = c.change();
+            let change = c.replacement();
             let request = RemoteSetRequest {
                 change,
                 name,
@@ -261,27 +249,7 @@ async fn find(
     let mut remotes = list(connection, local_only).await?.into_iter();
     remotes
         .find(|remote| remote.name == name)
-        .ok_or_else(|| replacement::not_found(&format!("remote {name}"), "remote"))
-}
-
-/// The entries of the lists that an option replaces as a whole.
-fn lists(it: &Allowance) -> Vec<String> {
-    [
-        options("--volume", &it.volumes),
-        options("--network", &it.networks),
-        options("--dir", &it.directories),
-    ]
-    .concat()
-}
-
-fn as_options(it: &Allowance) -> Vec<String> {
-    [
-        lists(it),
-        options("--max-memory", it.memory_mib.map(mebibytes)),
-        options("--max-vcpus", it.vcpus),
-        options("--max-storage", it.storage_bytes.map(output::bytes)),
-    ]
-    .concat()
+        .ok_or_else(|| not_found(&format!("remote {name}"), "remote"))
 }
 
 fn accepts(allowance: Option<&Allowance>) -> bool {

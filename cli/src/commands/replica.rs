@@ -45,6 +45,9 @@ Examples:
         sending: Sending,
         #[command(flatten)]
         retention: Retention,
+        /// Allow a lower --keep that permanently deletes recovery points.
+        #[arg(long)]
+        prune: bool,
     },
     /// Start a disposable clone of a recovery point, with its NICs disconnected. Replication continues.
     Test(recovery::TestArgs),
@@ -206,11 +209,13 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             selection,
             sending,
             retention,
+            prune,
         } => {
             let request = ReplicaSetRequest {
                 change: c.change(),
                 selection: selection.request(),
                 sending: sending.request(),
+                prune,
                 retention: Some(ReplicaRetention {
                     keep: retention.keep,
                     keep_every_s: retention.keep_every,

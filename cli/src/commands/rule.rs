@@ -2,19 +2,19 @@
 
 use std::process::ExitCode;
 
-use clap::{ArgAction, ArgGroup, Subcommand, ValueEnum};
+use clap::{ArgGroup, Subcommand, ValueEnum};
 use proto::admin::{NodeView, Rule, RuleKind, RuleListRequest, RuleSetRequest};
 
 use super::node::{label, labels_text};
 use crate::Context;
 use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
-use crate::replacement::{self, list_or, options};
+use crate::update::{list_or, not_found};
 
 /// Subcommands of `rule`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add or replace a placement rule. To change single options, use `rule update`.
+    /// Add a placement rule. If it exists, omitted options keep their values.
     #[command(after_help = "\
 Examples:
   clusterctl rule set db-apart anti-affinity --vm db1,db2
@@ -27,24 +27,8 @@ Examples:
         /// The rule's type.
         #[arg(value_enum)]
         kind: Kind,
-        /// Comma-separated VMs.
-        #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
-        vm: Vec<String>,
-        /// Comma-separated tags. The rule also applies to every VM with one of them.
-        #[arg(long, value_delimiter = ',')]
-        tag: Vec<String>,
-        /// Comma-separated nodes, for possible-owners and preferred-owners rules.
-        #[arg(long, value_delimiter = ',')]
-        node: Vec<String>,
-        /// Also select the nodes that have all of these comma-separated labels.
-        #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
-        label: Vec<(String, String)>,
-        /// Make the rule a preference, which never keeps a VM from running.
-        #[arg(long, action = ArgAction::Set, default_value = "false", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        soft: bool,
-        /// For anti-affinity: keep the VMs in different fault domains.
-        #[arg(long, action = ArgAction::Set, default_value = "false", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        by_domain: bool,
+        #[command(flatten)]
+        options: Options,
     },
     /// Remove a placement rule.
     Remove {
@@ -67,19 +51,25 @@ Examples:
 pub(crate) struct UpdateArgs {
     /// The rule's name.
     name: String,
-    /// Replace the VMs with these comma-separated ones. An empty value clears this list, or any other.
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Comma-separated VMs. A list replaces the previous one, and an empty value clears it.
     #[arg(long, value_delimiter = ',')]
     vm: Option<Vec<String>>,
-    /// Replace the tags with these comma-separated ones.
+    /// Comma-separated tags. The rule also applies to every VM with one of them.
     #[arg(long, value_delimiter = ',')]
     tag: Option<Vec<String>>,
-    /// Replace the nodes with these comma-separated ones.
+    /// Comma-separated nodes, for possible-owners and preferred-owners rules.
     #[arg(long, value_delimiter = ',')]
     node: Option<Vec<String>>,
-    /// Replace the node labels with these comma-separated ones.
+    /// Also select the nodes that have all of these comma-separated labels.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     label: Option<Vec<String>>,
-    /// Make the rule a preference, or a requirement with --soft=false.
+    /// Make the rule a preference, which never keeps a VM from running, or a requirement with --soft=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     soft: Option<bool>,
     /// For anti-affinity: keep the VMs in different fault domains.
@@ -87,23 +77,13 @@ pub(crate) struct UpdateArgs {
     by_domain: Option<bool>,
 }
 
-impl UpdateArgs {
+impl Options {
     fn over(self, before: Rule) -> Result<Rule, CliError> {
-        let kind = match (before.kind(), self.soft) {
-            (RuleKind::PreferredOwners, Some(false)) => RuleKind::PossibleOwners,
-            (kind, _) => kind,
-        };
-        // The server would ignore the nodes.
-        if self.node.is_some() && matches!(kind, RuleKind::Affinity | RuleKind::AntiAffinity) {
-            return Err(CliError::local(
-                "--node is for possible-owners and preferred-owners rules",
-            ));
-        }
         let labels = list_or(self.label, label_pairs(&before));
         let labels: Result<_, &str> = labels.iter().map(|it| label(it)).collect();
         Ok(Rule {
-            name: self.name,
-            kind: kind.into(),
+            name: before.name,
+            kind: before.kind,
             vms: list_or(self.vm, before.vms),
             nodes: list_or(self.node, before.nodes),
             soft: self.soft.unwrap_or(before.soft),
@@ -134,12 +114,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Set {
             name,
             kind,
-            vm,
-            tag,
-            node,
-            label,
-            soft,
-            by_domain,
+            options,
         } => {
             let kind = match kind {
                 Kind::Affinity => RuleKind::Affinity,
@@ -147,20 +122,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 Kind::PossibleOwners => RuleKind::PossibleOwners,
                 Kind::PreferredOwners => RuleKind::PreferredOwners,
             };
-            let rule = Rule {
-                name: name.clone(),
-                kind: kind.into(),
-                vms: vm,
-                nodes: node,
-                soft,
-                tags: tag,
-                labels: label.into_iter().collect(),
-                by_domain,
-                violations: Vec::new(),
-            };
-            let rules = list(&mut connection).await?;
-            let before = rules.iter().find(|it| it.name == name);
-            return save(c, &mut connection, before, rule).await;
+            let mut rule = find(&mut connection, &name).await?.unwrap_or_default();
+            // `possible-owners` must make a preferred-owners rule a requirement.
+            rule.soft &= rule.kind() != RuleKind::PreferredOwners;
+            (rule.name, rule.kind) = (name, kind.into());
+            return save(c, &mut connection, options.over(rule)?).await;
         }
         Command::Remove { name } => {
             let request = RuleSetRequest {
@@ -198,19 +164,35 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 
 pub(crate) async fn update(c: &Context, args: UpdateArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    let rules = list(&mut connection).await?;
-    let Some(before) = rules.iter().find(|it| it.name == args.name) else {
-        return Err(replacement::not_found(
-            &format!("rule {}", args.name),
-            "rule",
+    let rule = find(&mut connection, &args.name).await?;
+    let mut rule = rule.ok_or_else(|| not_found(&format!("rule {}", args.name), "rule"))?;
+    if (rule.kind(), args.options.soft) == (RuleKind::PreferredOwners, Some(false)) {
+        rule.set_kind(RuleKind::PossibleOwners);
+    }
+    // The server would ignore the nodes.
+    if args.options.node.is_some()
+        && matches!(rule.kind(), RuleKind::Affinity | RuleKind::AntiAffinity)
+    {
+        return Err(CliError::local(
+            "--node is for possible-owners and preferred-owners rules",
         ));
+    }
+    save(c, &mut connection, args.options.over(rule)?).await
+}
+
+async fn find(connection: &mut Connection, name: &str) -> Result<Option<Rule>, CliError> {
+    let Some(mut rule) = list(connection)
+        .await?
+        .into_iter()
+        .find(|it| it.name == name)
+    else {
+        return Ok(None);
     };
     // A rule still lists the nodes that were removed, which a request cannot name.
-    let nodes = super::node::list(&mut connection).await?;
-    let mut rule = before.clone();
+    let nodes = super::node::list(connection).await?;
     rule.nodes
         .retain(|node| nodes.iter().any(|it| it.name == *node));
-    save(c, &mut connection, Some(before), args.over(rule)?).await
+    Ok(Some(rule))
 }
 
 async fn list(connection: &mut Connection) -> Result<Vec<Rule>, CliError> {
@@ -218,20 +200,11 @@ async fn list(connection: &mut Connection) -> Result<Vec<Rule>, CliError> {
     Ok(reply.into_inner().rules)
 }
 
-async fn save(
-    c: &Context,
-    connection: &mut Connection,
-    before: Option<&Rule>,
-    rule: Rule,
-) -> Result<ExitCode, CliError> {
+async fn save(c: &Context, connection: &mut Connection, rule: Rule) -> Result<ExitCode, CliError> {
     if rule.soft || rule.by_domain || !rule.tags.is_empty() || !rule.labels.is_empty() {
         connection.require_scheduler().await?;
     }
     let name = rule.name.clone();
-    let old = before.map(as_options).unwrap_or_default();
-    if !replacement::confirm(c, &format!("rule {name}"), &old, &as_options(&rule))? {
-        return Ok(ExitCode::FAILURE);
-    }
     // The cluster accepts such a rule while it covers no VM.
     let has_no_node = rule.nodes.is_empty()
         && !rule.labels.is_empty()
@@ -239,7 +212,7 @@ async fn save(
             .is_ok_and(|nodes| !nodes.iter().any(|node| has_labels(node, &rule)));
     let labels = labels_text(&rule.labels);
     let request = RuleSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         rule: Some(rule),
         remove: false,
         create_only: false,
@@ -263,24 +236,6 @@ async fn save(
 fn has_labels(node: &NodeView, rule: &Rule) -> bool {
     let mut labels = rule.labels.iter();
     labels.all(|(key, value)| node.labels.get(key) == Some(value))
-}
-
-fn as_options(rule: &Rule) -> Vec<String> {
-    let (kind, soft) = match rule.kind() {
-        RuleKind::Affinity => ("affinity", rule.soft),
-        RuleKind::AntiAffinity => ("anti-affinity", rule.soft),
-        RuleKind::PossibleOwners if !rule.soft => ("possible-owners", false),
-        RuleKind::PossibleOwners | RuleKind::PreferredOwners => ("preferred-owners", false),
-        RuleKind::Unknown => ("an unknown rule type", rule.soft),
-    };
-    let mut all = vec![kind.to_owned()];
-    all.extend(options("--vm", &rule.vms));
-    all.extend(options("--tag", &rule.tags));
-    all.extend(options("--node", &rule.nodes));
-    all.extend(options("--label", label_pairs(rule)));
-    all.extend(soft.then(|| "--soft".to_owned()));
-    all.extend(rule.by_domain.then(|| "--by-domain".to_owned()));
-    all
 }
 
 fn label_pairs(rule: &Rule) -> Vec<String> {

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use proto::admin::{TeamListRequest, TeamLists, TeamSetRequest, TeamView};
 
 use crate::client::CliError;
-use crate::replacement::{self, list_or, options};
+use crate::update::list_or;
 use crate::{Context, output};
 
 /// Subcommands of `team`.
@@ -53,7 +53,7 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
     let mut api = c.connect().await?.quotas;
     let teams = api.team_list(TeamListRequest {}).await?.into_inner().teams;
     let request = |tag: &str, lists| TeamSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         tag: tag.to_owned(),
         lists,
     };
@@ -65,15 +65,11 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         Command::Set { tag, lists } => {
             let known = teams.into_iter().find(|team| team.tag == tag);
             let before = known.and_then(|team| team.lists).unwrap_or_default();
-            let old = as_options(&before);
             let lists = TeamLists {
                 networks: list_or(lists.network, before.networks),
                 vlans: list_or(lists.vlan, vec![before.vlans]).join(","),
                 volumes: list_or(lists.volume, before.volumes),
             };
-            if !replacement::confirm(c, &format!("team {tag}"), &old, &as_options(&lists))? {
-                return Ok(ExitCode::FAILURE);
-            }
             let done = api.team_set(request(&tag, Some(lists))).await?.into_inner();
             c.print(&done, format!("✔ set the lists of team {tag}"))
         }
@@ -82,15 +78,6 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             c.print(&done, format!("✔ removed the lists of team {tag}"))
         }
     }
-}
-
-fn as_options(lists: &TeamLists) -> Vec<String> {
-    [
-        options("--network", &lists.networks),
-        options("--vlan", lists.vlans.split_terminator(',')),
-        options("--volume", &lists.volumes),
-    ]
-    .concat()
 }
 
 fn row(team: &TeamView) -> Vec<String> {

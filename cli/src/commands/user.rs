@@ -10,7 +10,6 @@ use crate::client::{self, CliError, Connection};
 use crate::commands::token::{Role, scope};
 use crate::output::{self, Format};
 use crate::password::PasswordArgs;
-use crate::replacement;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
@@ -176,12 +175,6 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
     let is_named = |user: &UserView| user.name.eq_ignore_ascii_case(args.name.trim());
     let before = list(&mut connection).await?.into_iter().find(is_named);
     let before = before.unwrap_or_default();
-    let object = format!("user {}", before.name);
-    if !args.tag.is_empty()
-        && !replacement::confirm_list(c, &object, "--tag", &before.tags, &args.tag)?
-    {
-        return Ok(ExitCode::FAILURE);
-    }
     let (mut password, mut had_totp) = (None, false);
     if args.reset_password || args.password.is_given() {
         had_totp = before.has_totp;

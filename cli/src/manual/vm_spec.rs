@@ -38,14 +38,16 @@ const RULES: &str = "\
 - The file has two keys: `name`, the VM's name, and [`spec`](#spec). Unknown and duplicate keys are errors.
 - Separate several VMs with `---`, or list them. All are validated before the first one changes. `-o json` then prints a list of
   objects with `name`, `created` and `changes`.
-- `spec.boot` must have exactly one of `disk`, `linux` and `self-check`.
-- An omitted or `null` field gets its default, even in an existing VM, except a NIC's `security`. Unless the table gives one, that is empty, 0 or `false`.
+- `spec.boot` has exactly one of `disk`, `linux` and `self-check`.
+- An omitted or `null` field keeps its value in an existing VM. In a new VM or device it gets its default, which is empty, 0 or `false`
+  unless the table gives one.
+- An [empty value](../how-to/api.md#updates) clears a field: `''` for any type, `[]` for a list. A list replaces the previous one.
 - Sizes, rates and durations also accept [values with a unit](limits.md#spellings), such as `4GiB` or `5m`.
 - NICs without a `mac` match the VM's existing ones by `nic_slots`, then by network if NICs are only added or only
   removed, then in order.
 - Disks without a `path` match by `serial`, then by `slot`, then in order. If a disk's slot, serial number or size
-  makes it unclear which disk to detach, the file is refused. Disks can only grow. A disk
-  that the file omits is detached, and its file is kept. The NVRAM is added when it is needed, and stays even if omitted.
+  makes it unclear which disk to detach, the file is refused. Disks can only grow. A list that omits
+  a disk needs `--detach-disks`, which detaches the disk and keeps its file. The NVRAM is added when it is needed, and stays even if omitted.
 ";
 
 struct Api(FileDescriptorProto);

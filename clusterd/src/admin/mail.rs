@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status};
 
 use super::access::providers::{self, text};
 use super::error::{invalid, rejected, status};
-use super::pipeline::grpc_service;
+use super::pipeline::{Update, grpc_service};
 use super::service::parse_change;
 use super::{AdminService, BackendError, NodeBackend, Principal};
 use crate::member::NodeHandle;
@@ -71,13 +71,25 @@ impl MailService {
         principal: &Principal,
         request: MailSetRequest,
     ) -> Result<MailView, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let mut mail = request.mail.as_ref().map(parse).transpose()?;
-        self.admin.backend.confirm().await?;
-        let state = self.admin.cluster_state()?;
+        let state = self.admin.confirmed_state().await?;
         if self.admin.answered(&change)?.is_some() {
+            let stored = state.mail.as_ref().and_then(|it| it.password.as_ref());
+            providers::check_repeated(&self.node, request.password.as_deref(), stored).await?;
             return Ok(view(&state));
         }
+        let mut stored = view(&state).mail;
+        // A standard port belongs to its kind of encryption.
+        if let Some(stored) = &mut stored
+            && (SECURITIES.iter())
+                .any(|it| it.1 == stored.security && u32::from(it.2) == stored.port)
+        {
+            stored.port = 0;
+        }
+        let written = (request.mail).or(request.password.as_ref().map(|_| MailSettings::default()));
+        let mail = written.map(|it| parse(&update.apply(it, stored)?));
+        let mut mail = mail.transpose()?;
         // Nothing is sealed for a command that the cluster's level refuses.
         (state.may_write(&Command::SetMail { mail: None })).map_err(|it| rejected(&state, &it))?;
         if let Some(new) = &mut mail {

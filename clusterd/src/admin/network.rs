@@ -3,12 +3,13 @@
 pub(super) mod bridges;
 pub(super) mod security;
 
-use cluster_model::{Command, Network};
+use cluster_model::{ClusterState, Command, Name, Network};
 use proto::admin as wire;
 use proto::admin::{Done, NetworkListReply, NetworkListRequest, NetworkSetRequest};
 use tonic::Status;
 
 use super::error::{invalid, not_found};
+use super::pipeline::Update;
 use super::principal::Principal;
 use super::service::{AdminService, name, node_named, parse_change};
 use super::vm::spec::narrow;
@@ -19,19 +20,30 @@ impl AdminService {
         principal: &Principal,
         request: NetworkSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, written) = (self.cluster_state()?, request.network.unwrap_or_default());
+        let (state, written) = (
+            self.confirmed_state().await?,
+            request.network.unwrap_or_default(),
+        );
+        let name = name(&written.name)?;
+        let stored = state.networks.get(&name).filter(|_| !request.remove);
+        let stored = stored.map(|network| {
+            // A network still lists the nodes that were removed, which a request cannot name.
+            let mut network = network.clone();
+            network
+                .elsewhere
+                .retain(|node, _| state.nodes.contains_key(node));
+            view(&state, &name, &network)
+        });
+        let written = update.apply(written, stored)?;
         let elsewhere = written.elsewhere.into_iter();
         let elsewhere = elsewhere.map(|(node, bridge)| Ok((node_named(&state, &node)?.id, bridge)));
-        let name = name(&written.name)?;
         let network = Network {
             bridge: written.bridge,
             elsewhere: elsewhere.collect::<Result<_, Status>>()?,
             vlan: written.vlan.map(narrow),
-            security: match (&written.security, state.networks.get(&name)) {
-                (None, Some(known)) => known.security.clone(),
-                (given, _) => security::parse("security", given.as_ref())?,
-            },
+            security: security::parse("security", written.security.as_ref())?,
         };
         if network.bridge == proto::nat::BRIDGE && !network.security.is_empty() {
             return Err(invalid(security::NOT_ON_NAT));
@@ -62,23 +74,29 @@ impl AdminService {
             }
         };
         let networks = state.networks.iter().map(|(name, network)| wire::Network {
-            name: name.to_string(),
-            bridge: network.bridge.clone(),
-            vlan: network.vlan.map(u32::from),
-            security: security::describe(&network.security),
-            elsewhere: network
-                .elsewhere
-                .iter()
-                .map(|(node, bridge)| (state.node_label(*node), bridge.clone()))
-                .collect(),
             vms: state
                 .plugged_into(name)
                 .filter(|vm| principal.sees(vm))
                 .count() as u32,
+            ..view(&state, name, network)
         });
         Ok(NetworkListReply {
             networks: networks.collect(),
             warnings,
         })
+    }
+}
+
+fn view(state: &ClusterState, name: &Name, network: &Network) -> wire::Network {
+    let elsewhere = network.elsewhere.iter();
+    wire::Network {
+        name: name.to_string(),
+        bridge: network.bridge.clone(),
+        vlan: network.vlan.map(u32::from),
+        security: security::describe(&network.security),
+        elsewhere: elsewhere
+            .map(|(node, bridge)| (state.node_label(*node), bridge.clone()))
+            .collect(),
+        vms: 0,
     }
 }

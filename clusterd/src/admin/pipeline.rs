@@ -16,15 +16,17 @@ mod schema;
 mod scope;
 mod stages;
 mod targets;
+mod update;
 
 use futures::future::BoxFuture;
 use tonic::{Request, Status, Streaming};
 
-pub(super) use self::digest::digest;
+pub(super) use self::digest::{digest, other_secret};
 pub(super) use self::recipient::Recipient;
 pub(super) use self::stages::AuthenticationKey;
 use self::stages::{Admitted, Authenticated};
 use self::targets::{Target, Targeted};
+pub(super) use self::update::Update;
 use super::error::invalid;
 use super::service::AdminService;
 

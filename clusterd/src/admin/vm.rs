@@ -18,6 +18,7 @@ mod snapshot_deletions;
 pub(super) mod snapshots;
 pub(super) mod spec;
 pub(super) mod test_guest;
+pub(super) mod update;
 pub(super) mod validation;
 
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, GUEST_TIMEOUTS, IDENTITY, TRASH};

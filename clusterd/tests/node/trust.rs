@@ -118,6 +118,7 @@ fn change() -> Option<Change> {
         request_id: format!("trust-test-{:?}", std::time::Instant::now()),
         reason: "to try".into(),
         actor: "root".into(),
+        clear: Vec::new(),
     })
 }
 

@@ -89,15 +89,12 @@ async fn a_schedule_excludes_compresses_and_limits() -> anyhow::Result<()> {
         .does("backup schedule update all --every 10s")
         .await?;
     let backup = scheduled_backup(&cluster).await?;
-    let replace =
-        format!("backup schedule set all --tag prd --at {at} --to-volume vol-a --keep-daily 1");
+    let replace = format!("backup schedule set all --all-vms=false --tag prd --every 1d --at {at}");
     let output = cluster
         .ctl(&Vec::from_iter(replace.split(' ')))
         .await?
         .ended(0)?;
-    for words in ["--keep-last 9", "--time-zone Asia/Dubai", "selects no VM"] {
-        ensure!(output.err.contains(words), "{output:?}");
-    }
+    ensure!(output.err.contains("selects no VM"), "{output:?}");
 
     let operations = cluster.does("-o json operation list").await?;
     let operations: Vec<proto::admin::OperationView> = serde_json::from_str(&operations)?;

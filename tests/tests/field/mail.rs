@@ -66,7 +66,7 @@ async fn a_test_mail_and_an_alert_arrive_over_tls() -> anyhow::Result<()> {
         server.tls_port
     );
     let line = format!("{tls} --password-file {wrong}");
-    super::replacements::drops(&cluster, &line, &["--to nobody@example.com"]).await?;
+    cluster.does(&line).await?;
     cluster.refuses("mail test", "wrong password").await?;
     cluster
         .does(&format!("{tls} --password-file {right}"))

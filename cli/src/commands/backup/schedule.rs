@@ -10,17 +10,19 @@ use proto::admin::{
     ScheduleView,
 };
 
-use self::definition::{SetArgs, UpdateArgs, as_options, needed_level};
+use self::definition::{SetArgs, needed_level};
 use self::times::interval;
 use super::progress;
 use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
-use crate::{Context, operations, replacement};
+use crate::{Context, operations, update};
 
 /// `backup schedule`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Create a schedule, or replace all of its options.
+    /// Create a schedule. If it exists, omitted options keep their values.
+    ///
+    /// A new schedule needs --to-volume, a selection of VMs and a retention rule.
     #[command(
         aliases = ["add", "create"],
         after_help = "\
@@ -37,7 +39,7 @@ Examples:
 Examples:
   clusterctl backup schedule update nightly --verify-every 7d
   clusterctl backup schedule update nightly --at 01:30 --time-zone Europe/Berlin --compress")]
-    Update(Box<UpdateArgs>),
+    Update(Box<SetArgs>),
     /// List the schedules, and the VMs whose backups are missing, have failed or are overdue.
     #[command(alias = "ls")]
     List,
@@ -52,36 +54,23 @@ Examples:
 pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let mut request = ScheduleSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         ..ScheduleSetRequest::default()
     };
-    let mut replaced = Vec::new();
+    let must_exist = matches!(command, Command::Update(_));
     match command {
         Command::List => return print(c, &mut connection).await,
         Command::Remove { name } => request.name = name,
-        Command::Set(args) => {
-            if let Some(old) = find(&mut connection, &args.name).await? {
-                let mut spec = old.spec.unwrap_or_default();
-                spec.vms.extend(old.absent_vms);
-                replaced = as_options(&spec);
+        Command::Set(args) | Command::Update(args) => {
+            let old = find(&mut connection, &args.name).await?;
+            if must_exist && old.is_none() {
+                let object = format!("schedule {}", args.name);
+                return Err(update::not_found(&object, "backup schedule"));
             }
-            request.spec = Some(args.spec()?);
-            request.name = args.name;
-        }
-        Command::Update(args) => {
-            let name = &args.name;
-            let old = find(&mut connection, name).await?;
-            let old = old.ok_or_else(|| {
-                replacement::not_found(&format!("schedule {name}"), "backup schedule")
-            })?;
-            request.keep_absent_vms = args.keeps_vms() && !old.absent_vms.is_empty();
-            let mut spec = old.spec.unwrap_or_default();
-            if !args.keeps_vms() {
-                spec.vms.extend(old.absent_vms);
-            }
-            replaced = as_options(&spec);
-            request.spec = Some(args.over(spec)?);
-            request.name = args.name;
+            request.keep_absent_vms =
+                args.keeps_vms() && old.iter().any(|it| !it.absent_vms.is_empty());
+            request.spec = Some(args.over(old.and_then(|it| it.spec))?);
+            (request.prune, request.name) = (args.prune, args.name);
         }
     }
     // An older server would ignore the field.
@@ -93,10 +82,6 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         )));
     }
     let name = request.name.clone();
-    let options = request.spec.as_ref().map(as_options).unwrap_or_default();
-    if !replacement::confirm(c, &format!("schedule {name}"), &replaced, &options)? {
-        return Ok(ExitCode::FAILURE);
-    }
     let done = connection
         .operations
         .schedule_set(request)

@@ -13,7 +13,6 @@ use super::groups::{self, GroupArgs};
 use super::{AuthorityArgs, authorities, current, lines, stored, update};
 use crate::client::{CliError, exit};
 use crate::commands::token::scope;
-use crate::replacement::{self, options};
 use crate::{Context, output, password};
 
 /// Subcommands of `auth directory`.
@@ -89,15 +88,11 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = current(&mut connection).await?;
     let directory = args.apply(before.directory.clone().unwrap_or_default())?;
-    let old = before.directory.as_ref().map(lists).unwrap_or_default();
-    if !replacement::confirm(c, "the directory", &old, &lists(&directory))? {
-        return Ok(ExitCode::FAILURE);
-    }
     let file = args.bind_password_file.as_deref();
     let read = || password::read("bind password", file, "--bind-password-file FILE");
     let is_needed = file.is_some() || needs_password(&before, &directory);
     let request = DirectorySetRequest {
-        change: c.change(),
+        change: c.replacement(),
         bind_password: is_needed.then(read).transpose()?,
         directory: Some(directory),
         skip_check: args.skip_check,
@@ -108,15 +103,6 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
         describe(reply.get_ref())
     );
     c.print(reply.get_ref(), text)
-}
-
-/// The entries of the lists that an option replaces as a whole.
-fn lists(it: &DirectorySettings) -> Vec<String> {
-    [
-        options("--url", &it.servers),
-        groups::tag_options(&it.groups),
-    ]
-    .concat()
 }
 
 impl SetArgs {

@@ -6,7 +6,6 @@ use proto::admin::GroupAccess;
 
 use crate::client::CliError;
 use crate::output;
-use crate::replacement::options;
 
 /// Changes to the groups. Groups that are not named keep their access.
 #[derive(Debug, clap::Args)]
@@ -114,12 +113,6 @@ fn named<'g>(
     } else {
         Ok(entries)
     }
-}
-
-/// Lists the groups' tags as options.
-pub(super) fn tag_options(groups: &[GroupAccess]) -> Vec<String> {
-    let of = |it: &GroupAccess| options(&format!("--group-tags '{}'", it.group), &it.tags);
-    groups.iter().flat_map(of).collect()
 }
 
 pub(super) fn table(groups: &[GroupAccess]) -> String {

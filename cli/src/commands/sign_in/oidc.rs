@@ -9,7 +9,6 @@ use proto::admin::{OidcSetRequest, OidcSettings, SignInSettings};
 use super::groups::{self, GroupArgs};
 use super::{AuthorityArgs, authorities, current, lines, stored, update};
 use crate::client::CliError;
-use crate::replacement::{self, options};
 use crate::{Context, output, password};
 
 /// Subcommands of `auth oidc`.
@@ -89,10 +88,6 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let before = current(&mut connection).await?;
     let oidc = args.apply(before.oidc.clone().unwrap_or_default())?;
-    let old = before.oidc.as_ref().map(lists).unwrap_or_default();
-    if !replacement::confirm(c, "the OIDC provider", &old, &lists(&oidc))? {
-        return Ok(ExitCode::FAILURE);
-    }
     let file = args.client_secret_file.as_deref();
     let client_secret = if args.public_client {
         Some(String::new())
@@ -103,7 +98,7 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
         None
     };
     let request = OidcSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         oidc: Some(oidc),
         client_secret,
         skip_check: args.skip_check,
@@ -111,15 +106,6 @@ async fn set(c: &Context, args: &SetArgs) -> Result<ExitCode, CliError> {
     let reply = connection.accounts.oidc_set(request).await?;
     let text = format!("{}\n✔ saved the OIDC provider", describe(reply.get_ref()));
     c.print(reply.get_ref(), text)
-}
-
-/// The entries of the lists that an option replaces as a whole.
-fn lists(it: &OidcSettings) -> Vec<String> {
-    [
-        options("--scope", &it.scopes),
-        groups::tag_options(&it.groups),
-    ]
-    .concat()
 }
 
 impl SetArgs {
@@ -187,14 +173,6 @@ mod tests {
     fn changed(before: OidcSettings, line: &str) -> OidcSettings {
         let line = Line::parse_from(line.split(' '));
         line.args.apply(before).unwrap()
-    }
-
-    #[test]
-    fn every_entry_of_a_list_is_an_option() {
-        let line =
-            "set --issuer https://a --client-id c --scope email --viewer-group g --group-tags g a";
-        let settings = changed(OidcSettings::default(), line);
-        assert_eq!(lists(&settings), ["--scope email", "--group-tags 'g' a"]);
     }
 
     #[test]

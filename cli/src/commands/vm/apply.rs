@@ -1,6 +1,6 @@
 //! `clusterctl vm apply`: creates or updates VMs from a YAML or JSON file.
 //!
-//! The server validates every VM in a dry run, and the user answers every question, before the first VM changes.
+//! The server validates every VM in a dry run before the first VM changes.
 
 mod document;
 
@@ -17,7 +17,7 @@ use super::{clone, cloud_init, power};
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::output::Format;
-use crate::{operations, output, replacement, text_file};
+use crate::{operations, output, text_file};
 
 /// Enough for several hundred ordinary VMs, or seven with the largest user data.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -35,6 +35,9 @@ pub struct ApplyArgs {
     /// Do not start a newly created VM.
     #[arg(long)]
     no_start: bool,
+    /// Detach the disks that a list of disks omits. Their files are kept.
+    #[arg(long)]
+    detach_disks: bool,
 }
 
 /// A request that has passed its dry run.
@@ -70,9 +73,6 @@ pub(super) async fn run(c: &Context, args: ApplyArgs) -> Result<ExitCode, CliErr
                 error.about(&format!("nothing was changed, because {name} was refused"))
             }
         })?);
-    }
-    if !args.diff && !confirm_removals(c, &plans)? {
-        return Ok(ExitCode::FAILURE);
     }
     if !is_single {
         return apply_all(c, &mut connection, &args, plans).await;
@@ -110,7 +110,7 @@ async fn drop_copied_uuids(
     let mut owners: Vec<_> = vms
         .filter_map(|vm| Some((vm.spec?.uuid?, vm.name)))
         .collect();
-    for Document { name, spec } in documents {
+    for Document { name, spec, .. } in documents {
         spec.uuid
             .take_if(|uuid| owners.iter().any(|it| it.0 == *uuid && it.1 != *name));
         owners.extend(spec.uuid.clone().map(|uuid| (uuid, name.clone())));
@@ -122,18 +122,27 @@ async fn plan(
     c: &Context,
     connection: &mut Connection,
     args: &ApplyArgs,
-    Document { name, spec }: Document,
+    Document {
+        name,
+        spec,
+        mentioned,
+    }: Document,
     is_single: bool,
 ) -> Result<Plan, CliError> {
     super::devices::require_level_4_options(connection, &spec).await?;
+    let clearing = |mut change: Option<proto::admin::Change>| {
+        change.as_mut()?.clear.clone_from(&mentioned);
+        change
+    };
     let mut request = VmApplyRequest {
-        change: c.change_of("diff"),
+        change: clearing(c.change_of("diff")),
         name,
         spec: Some(spec),
         start: !args.no_start && !args.diff,
         dry_run: true,
         defined: None,
         create_only: false,
+        detach_disks: args.detach_disks,
     };
     let dry_run = connection.operations.vm_apply(request.clone()).await?;
     let dry_run = dry_run.into_inner();
@@ -145,9 +154,9 @@ async fn plan(
     request.defined = dry_run.before.as_ref().map(|before| before.defined);
     // The server takes a repeated request ID for a retry.
     request.change = if is_single {
-        c.change()
+        clearing(c.change())
     } else {
-        c.change_of(&request.name)
+        clearing(c.change_of(&request.name))
     };
     Ok(Plan { request, dry_run })
 }
@@ -180,31 +189,6 @@ fn check_user_data(request: &VmApplyRequest, before: Option<&VmView>) -> Result<
         }
         _ => Ok(()),
     }
-}
-
-fn confirm_removals(c: &Context, plans: &[Plan]) -> Result<bool, CliError> {
-    for Plan { request, dry_run } in plans {
-        let (Some(before), Some(after)) = (&dry_run.before, &dry_run.after) else {
-            continue;
-        };
-        let changes = changes::of(before, after);
-        // An omitted field returns to its default, so any changed value may be a surprise.
-        let replaced = changes
-            .iter()
-            .filter(|it| it.from.is_some() && !it.detaches());
-        let replaced: Vec<String> = replaced.map(Change::to_string).collect();
-        if !replacement::confirm(c, &format!("VM {}", request.name), &replaced, &[])? {
-            return Ok(false);
-        }
-        for removed in changes.iter().filter(|it| it.detaches()) {
-            let (disk, name) = (&removed.what, &request.name);
-            let question = format!("Remove {disk} from {name}? Its file is kept.");
-            if !output::confirm(c.yes, &question)? {
-                return Ok(false);
-            }
-        }
-    }
-    Ok(true)
 }
 
 /// Applies the plans in the file's order, and stops at the first failure.

@@ -1,6 +1,6 @@
 //! The cloud-init options of `vm create` and `vm set`.
 
-use std::net::IpAddr;
+use std::net::{AddrParseError, IpAddr};
 use std::path::{Path, PathBuf};
 
 use proto::admin::vm_spec::Boot;
@@ -9,7 +9,7 @@ use proto::cloud_init::{generate, options_of, password, ssh_keys};
 
 use super::devices::qemu_config;
 use crate::client::CliError;
-use crate::{Context, replacement, text_file, user_data};
+use crate::{text_file, user_data};
 
 /// Twice what cloud-init's data can hold, for comments or UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
@@ -37,12 +37,20 @@ pub struct CloudInitArgs {
     /// A static address for the first network interface, such as 10.0.0.5/24. Default: DHCP.
     #[arg(long, value_name = "IP/LENGTH")]
     address: Vec<String>,
-    /// The default gateway for --address.
-    #[arg(long, value_name = "IP", requires = "address")]
-    gateway: Vec<IpAddr>,
-    /// A DNS server. Can be repeated.
-    #[arg(long, value_name = "IP", requires = "address")]
-    dns: Vec<IpAddr>,
+    /// The default gateway for --address. An empty value removes it.
+    #[arg(long, value_name = "IP", requires = "address", value_parser = ip)]
+    gateway: Vec<String>,
+    /// A DNS server. Can be repeated. An empty value removes all.
+    #[arg(long, value_name = "IP", requires = "address", value_parser = ip)]
+    dns: Vec<String>,
+}
+
+/// Parses an IP address, or the empty value that clears a list of them.
+fn ip(text: &str) -> Result<String, AddrParseError> {
+    match text.trim() {
+        "" => Ok(String::new()),
+        text => text.parse::<IpAddr>().map(|it| it.to_string()),
+    }
 }
 
 /// The keys in the file that the argument names, or else in the argument itself.
@@ -126,10 +134,15 @@ impl CloudInitArgs {
             password::reuse(options, &current.user_data);
         }
         if !self.address.is_empty() {
-            let texts =
-                |ips: &[IpAddr]| -> Vec<String> { ips.iter().map(IpAddr::to_string).collect() };
             options.addresses.clone_from(&self.address);
-            (options.gateways, options.dns) = (texts(&self.gateway), texts(&self.dns));
+            for (list, given) in [
+                (&mut options.gateways, &self.gateway),
+                (&mut options.dns, &self.dns),
+            ] {
+                if !given.is_empty() {
+                    *list = given.iter().filter(|it| !it.is_empty()).cloned().collect();
+                }
+            }
             edited.network_config.clear();
         }
         Ok(edited)
@@ -174,36 +187,11 @@ impl CloudInitChanges {
     }
 }
 
-/// Confirms the keys and addresses that a change drops. The table of changes shows only the size of cloud-init's data.
-pub(super) fn confirm(
-    c: &Context,
-    vm: &str,
-    before: &VmSpec,
-    after: &VmSpec,
-) -> Result<bool, CliError> {
-    if of(before) == of(after) {
-        return Ok(true);
-    }
-    replacement::confirm(c, &format!("VM {vm}"), &lists(before), &lists(after))
-}
-
 pub(super) fn of(spec: &VmSpec) -> Option<&CloudInit> {
     match &spec.boot {
         Some(Boot::Disk(boot)) => boot.cloud_init.as_ref(),
         _ => None,
     }
-}
-
-fn lists(spec: &VmSpec) -> Vec<String> {
-    let options = of(spec).and_then(|it| options_of(it, &spec.nics).options);
-    let options = options.unwrap_or_default();
-    [
-        replacement::options("--ssh-key", &options.ssh_keys),
-        replacement::options("--address", &options.addresses),
-        replacement::options("--gateway", &options.gateways),
-        replacement::options("--dns", &options.dns),
-    ]
-    .concat()
 }
 
 #[cfg(test)]
@@ -268,8 +256,8 @@ mod tests {
     fn static_address_matches_the_first_nic() {
         let args = |address: &str| CloudInitArgs {
             address: vec![address.into()],
-            gateway: vec![[10, 0, 0, 1].into()],
-            dns: vec![[9, 9, 9, 9].into()],
+            gateway: vec!["10.0.0.1".into()],
+            dns: vec!["9.9.9.9".into()],
             ..CloudInitArgs::default()
         };
         let cloud_init = args("10.0.0.5/24").build(&[nic()]).unwrap().unwrap();

@@ -362,22 +362,18 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
     )
     .await?;
     devices::require_device_options(&mut connection, &spec).await?;
-    if !args.dry_run
-        && !super::cloud_init::confirm(c, &name, &changes::desired_spec(&before), &spec)?
-    {
-        return Ok(ExitCode::FAILURE);
-    }
     // Omit an unchanged specification, so that a retry of the command sends an identical request.
     let spec = (spec != changes::desired_spec(&before)).then_some(spec);
     if args.dry_run || spec.is_some() {
         require_network_api(&mut connection).await?;
     }
     let request = VmSetRequest {
-        change: c.change(),
+        change: c.replacement(),
         name: name.clone(),
         defined: spec.as_ref().map_or(0, |_| before.defined),
         spec,
         if_defined: None,
+        detach_disks: !args.remove_disk.is_empty(),
         rename: String::new(),
         dry_run: args.dry_run,
         vm: Some(VmChange {

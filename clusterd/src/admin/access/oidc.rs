@@ -15,6 +15,7 @@ use super::accounts::AccountsService;
 use super::providers;
 use super::sign_in::Verified;
 use crate::admin::error::{invalid, rejected, status};
+use crate::admin::pipeline::Update;
 use crate::admin::principal::Principal;
 use crate::admin::service::parse_change;
 use crate::faults::OptionalPart;
@@ -134,20 +135,27 @@ impl AccountsService {
         principal: &Principal,
         request: OidcSetRequest,
     ) -> Result<SignInSettings, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let mut provider = request.oidc.as_ref().map(parse).transpose()?;
-        let state = self.admin.cluster_state()?;
+        let state = self.admin.confirmed_state().await?;
         if self.admin.answered(&change)?.is_some() {
+            let stored = (state.sign_in.oidc.as_ref()).and_then(|it| it.client_secret.as_ref());
+            let entered = request.client_secret.as_deref().map(str::trim);
+            providers::check_repeated(&self.node, entered, stored).await?;
             return Ok(providers::view(&state));
         }
+        let written = (request.oidc).or(request
+            .client_secret
+            .as_ref()
+            .map(|_| OidcSettings::default()));
+        let provider = written.map(|it| parse(&update.apply(it, providers::view(&state).oidc)?));
+        let mut provider = provider.transpose()?;
         // Sealing stores a key, which a refused request must not leave behind.
         let unsealed = SignInCommand::SetOidc(provider.clone()).into();
         (state.may_write(&unsealed)).map_err(|it| rejected(&state, &it))?;
         if let Some(provider) = &mut provider {
-            self.admin.backend.confirm().await?;
-            let stored = self.admin.state().sign_in.oidc.clone();
             if request.client_secret.is_none() {
-                keep_secret(provider, stored.as_deref())?;
+                keep_secret(provider, state.sign_in.oidc.as_deref())?;
             }
             if !request.skip_check {
                 (OidcClient::default().check(provider).await).map_err(not_saved)?;

@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::accounts::AccountsService;
 use crate::admin::error::{invalid, status};
+use crate::admin::pipeline::other_secret;
 use crate::admin::principal::{self, Principal};
 use crate::host::accounts;
 use crate::member::NodeHandle;
@@ -109,6 +110,18 @@ pub(in crate::admin) fn seal(
 pub(super) async fn open(node: &NodeHandle, secret: Option<&Account>) -> Result<String, Status> {
     let opened = secrets::open(node, secret).await;
     opened.map_err(|error| status(Code::Unavailable, "E-PROVIDER", error.to_string()))
+}
+
+/// Checks that a repeated request has the secret that is stored.
+pub(in crate::admin) async fn check_repeated(
+    node: &NodeHandle,
+    entered: Option<&str>,
+    stored: Option<&Account>,
+) -> Result<(), Status> {
+    match entered {
+        Some(entered) if open(node, stored).await? != entered => Err(other_secret()),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn tag_names(grant: &Grant) -> Vec<String> {

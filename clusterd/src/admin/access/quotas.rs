@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::admin::NodeBackend;
 use crate::admin::error::name;
-use crate::admin::pipeline::grpc_service;
+use crate::admin::pipeline::{Update, grpc_service};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change};
 use crate::member::NodeHandle;
@@ -47,15 +47,21 @@ impl QuotasService {
         principal: &Principal,
         request: QuotaSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let quota = request.quota.map(|quota| Quota {
+        let (state, tag) = (self.admin.confirmed_state().await?, name(&request.tag)?);
+        let stored = state.quotas.get(&tag).map(view);
+        let quota = request
+            .quota
+            .map(|it| update.apply(it, stored))
+            .transpose()?;
+        let quota = quota.map(|quota| Quota {
             vcpus: quota.vcpus,
             memory_mib: quota.memory_mib,
             storage_bytes: quota.storage_bytes,
             // The log rejects a value that is out of range.
             priority_max: (quota.priority_max).map(|max| max.try_into().unwrap_or(u16::MAX)),
         });
-        let tag = name(&request.tag)?;
         let (index, _) = self
             .admin
             .propose(&change, Command::SetQuota { tag, quota })
@@ -73,12 +79,7 @@ impl QuotasService {
         usage.retain(|tag, _| principal.narrowed_to().is_none_or(|own| own.contains(tag)));
         let quotas = usage.iter().map(|(tag, used)| QuotaView {
             tag: tag.to_string(),
-            quota: state.quotas.get(tag).map(|quota| wire::Quota {
-                vcpus: quota.vcpus,
-                memory_mib: quota.memory_mib,
-                storage_bytes: quota.storage_bytes,
-                priority_max: quota.priority_max.map(u32::from),
-            }),
+            quota: state.quotas.get(tag).map(view),
             used_vcpus: used.vcpus,
             used_memory_mib: used.memory_mib,
             used_storage_bytes: used.storage_bytes,
@@ -86,5 +87,14 @@ impl QuotasService {
         Ok(QuotaListReply {
             quotas: quotas.collect(),
         })
+    }
+}
+
+fn view(quota: &Quota) -> wire::Quota {
+    wire::Quota {
+        vcpus: quota.vcpus,
+        memory_mib: quota.memory_mib,
+        storage_bytes: quota.storage_bytes,
+        priority_max: quota.priority_max.map(u32::from),
     }
 }

@@ -13,6 +13,7 @@ use super::accounts::AccountsService;
 use super::providers::{grant, tag_names};
 use super::sign_in::{names, password};
 use crate::admin::error::{invalid, status};
+use crate::admin::pipeline::other_secret;
 use crate::admin::principal::Principal;
 use crate::admin::service::{ChangeRequest, parse_change};
 
@@ -62,7 +63,8 @@ impl AccountsService {
             password: password::hash(&request.password).await?.0,
             totp: None,
         };
-        self.put_user(&change, name, None, user).await
+        self.put_user(&change, name, None, user, Some(&request.password))
+            .await
     }
 
     pub(super) async fn user_set(
@@ -98,8 +100,14 @@ impl AccountsService {
             user.totp = None;
         }
         user.require_totp = request.require_totp.unwrap_or(user.require_totp);
-        self.put_user(&change, name, Some(known.revision), user)
-            .await
+        self.put_user(
+            &change,
+            name,
+            Some(known.revision),
+            user,
+            request.password.as_deref(),
+        )
+        .await
     }
 
     async fn put_user(
@@ -108,7 +116,9 @@ impl AccountsService {
         name: String,
         expects: Option<LogIndex>,
         user: User,
+        entered_password: Option<&str>,
     ) -> Result<UserView, Status> {
+        let proposed = user.password.clone();
         let command = Command::from(SignInCommand::PutUser {
             name: name.clone(),
             expects,
@@ -117,6 +127,13 @@ impl AccountsService {
         self.admin.propose(change, command).await?;
         let state = self.admin.state();
         let user = &user_named(&state, &name)?.user;
+        // The log answers a repeated request without applying it.
+        if let Some(entered) = entered_password
+            && user.password != proposed
+            && password::verify(&user.password, entered).await?.is_none()
+        {
+            return Err(other_secret());
+        }
         Ok(view(&state, &name, user, self.node.clock().wall_ms()))
     }
 

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use crate::admin::access::visibility;
 use crate::admin::error::{invalid, status};
+use crate::admin::pipeline::Update;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, node_named, parse_change, vm_named};
 
@@ -25,6 +26,7 @@ impl AdminService {
         principal: &Principal,
         request: RuleSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
         if let Some((index, _)) = self.answered(&change)? {
             return Ok(Done { log_index: index.0 });
@@ -34,7 +36,9 @@ impl AdminService {
         let rule = if request.remove {
             None
         } else {
-            Some(parse(principal, &*self.cluster_state()?, &written)?)
+            let state = self.confirmed_state().await?;
+            let written = update.apply(written, stored(&state, &name))?;
+            Some(parse(principal, &state, &written)?)
         };
         let command = match (name.clone(), rule.clone()) {
             (name, Some(rule)) if request.create_only => {
@@ -126,6 +130,16 @@ fn view(
         by_domain: terms.effect == RuleEffect::DomainAntiAffinity,
         violations: Vec::new(),
     }
+}
+
+/// The values that a request keeps if it omits them.
+fn stored(state: &ClusterState, name: &Name) -> Option<wire::Rule> {
+    let mut rule = view(state, name, state.rules.get(name)?, |_| true);
+    // A rule still lists the nodes that were removed, which a request cannot name.
+    rule.nodes.retain(|node| node_named(state, node).is_ok());
+    // The kind already says so, and `possible-owners` must make the rule a requirement.
+    rule.soft &= rule.kind() != RuleKind::PreferredOwners;
+    Some(rule)
 }
 
 /// Resolves the names of a written rule.

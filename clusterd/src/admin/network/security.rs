@@ -65,18 +65,6 @@ pub(in crate::admin) fn describe(security: &PortSecurity) -> Option<wire::PortSe
     })
 }
 
-/// Keeps the port security of the NICs for which a request leaves it unset, as every older client does.
-pub(in crate::admin) fn keep(spec: &mut wire::VmSpec, current: &VmSpec) {
-    for nic in spec.nics.iter_mut().filter(|nic| nic.security.is_none()) {
-        let same = current
-            .nics
-            .iter()
-            .filter(|it| it.mac.eq_ignore_ascii_case(&nic.mac));
-        let known = same.max_by_key(|it| it.bridge == nic.bridge);
-        nic.security = known.and_then(|it| describe(&it.security));
-    }
-}
-
 /// Checks that the caller may give a VM these NICs, chooses their default guards, and records who set their port security.
 pub(in crate::admin) fn accept(
     state: &ClusterState,

@@ -1,4 +1,4 @@
-//! Creates or updates a VM from a complete specification.
+//! Creates or updates a VM from a specification.
 
 use cluster_model::operations::{NewVm, Task};
 use cluster_model::replicated::level::OPERATIONS;
@@ -11,9 +11,10 @@ use tonic::{Code, Status};
 use super::OperationsService;
 use super::copies::desired;
 use crate::admin::error::{invalid, redefinition_rejected, rejected, status};
+use crate::admin::pipeline::Update;
 use crate::admin::service::{ChangeRequest, name, parse_change};
 use crate::admin::vm::spec;
-use crate::admin::{Principal, views};
+use crate::admin::{Principal, consent, views, vm};
 
 /// Pairs the devices of a specification with those of the VM, by their indexes.
 #[derive(Clone)]
@@ -57,6 +58,9 @@ fn match_nics(spec: &VmSpec, existing: &VmSpec) -> Vec<(usize, usize)> {
     by_network.pair(|new, old| {
         written[new].bridge == known[old].bridge && written[new].vlan == known[old].vlan
     });
+    // A NIC keeps a VLAN that the specification omits.
+    by_network
+        .pair(|new, old| written[new].bridge == known[old].bridge && written[new].vlan.is_none());
     if by_network.open.is_empty() != by_network.free.is_empty() {
         return by_network.pairs;
     }
@@ -133,6 +137,9 @@ fn match_existing(spec: &mut VmSpec, existing: &VmSpec) -> Result<(), Status> {
     }
     for (new, old) in match_disks(&spec.disks, &existing.disks)? {
         let (disk, known) = (&mut spec.disks[new], &existing.disks[old]);
+        if disk.volume.is_empty() {
+            disk.volume.clone_from(&known.volume);
+        }
         if known.volume != disk.volume {
             return Err(invalid(format!(
                 "disk {} is on {}, but the file specifies {}; move it (clusterctl vm move-storage), or remove it first (clusterctl vm set --remove-disk)",
@@ -205,6 +212,7 @@ impl OperationsService {
         principal: &Principal,
         request: VmApplyRequest,
     ) -> Result<VmApplyReply, Status> {
+        let update = Update::of(request.change.as_ref());
         let (change, state) = (
             parse_change(principal, request.change.clone())?,
             self.admin.cluster_state()?,
@@ -241,14 +249,18 @@ impl OperationsService {
                 let message = format!("the VM {name} already exists");
                 return Err(status(Code::AlreadyExists, "E-EXISTS", message));
             }
-            Some(vm) if crate::admin::vm::revision::check(vm, request.defined).is_err() => {
+            Some(vm) if vm::revision::check(vm, request.defined).is_err() => {
                 let message = format!("{name} has just been changed; apply the file again");
                 return Err(status(Code::Aborted, "E-STALE", message));
             }
             Some(vm) => {
                 let wanted = vm.wanted();
-                match_existing(&mut spec, &spec::of(&state, &wanted.spec, &wanted.disks))?;
-                spec.protected = spec.protected.or(wanted.spec.protected.then_some(true));
+                let stored = spec::of(&state, &wanted.spec, &wanted.disks);
+                match_existing(&mut spec, &stored)?;
+                let spec = vm::update::apply(&update, spec, &stored)?;
+                if !request.detach_disks {
+                    consent::keep_disks(name.as_str(), &stored.disks, &spec.disks)?;
+                }
                 check_files_exist(&state, vm, &spec)?;
                 let growth = growth(&state, vm, &spec)?;
                 let definition =
@@ -317,7 +329,7 @@ impl OperationsService {
             let state = self.admin.state();
             let vm = existing.and_then(|vm| state.vms.get(&vm.id));
             vm.filter(|_| refusal.code() == Code::InvalidArgument)
-                .and_then(|vm| crate::admin::vm::revision::check(vm, request.defined).err())
+                .and_then(|vm| vm::revision::check(vm, request.defined).err())
                 .unwrap_or(refusal)
         })?;
         let latest = self.admin.state();

@@ -3,16 +3,16 @@
 use cluster_model::{ClusterState, Disk, Vm};
 use proto::admin::disks_server::{Disks, DisksServer};
 use proto::admin::{
-    Bus, DiskSpec, VmApplyReply, VmApplyRequest, VmDiskListReply, VmDiskListRequest,
+    Bus, Change, DiskSpec, VmApplyReply, VmApplyRequest, VmDiskListReply, VmDiskListRequest,
     VmDiskSetRequest, VmDiskView, VmSpec,
 };
 use tonic::{Code, Status};
 
 use super::OperationsService;
 use crate::admin::error::{invalid, status};
-use crate::admin::pipeline::grpc_service;
+use crate::admin::pipeline::{Update, grpc_service};
 use crate::admin::service::{parse_change, vm_named};
-use crate::admin::vm::{disk_origins, revision, spec};
+use crate::admin::vm::{disk_origins, revision, spec, update};
 use crate::admin::{AdminService, Principal};
 
 /// Starts the default serial number, which ends with the disk's slot.
@@ -68,6 +68,11 @@ impl DisksService {
         request: VmDiskSetRequest,
     ) -> Result<VmApplyReply, Status> {
         let change = parse_change(principal, request.change.clone())?;
+        if request.detach == request.spec.is_some() {
+            return Err(invalid(
+                "set either `spec`, to add or change the disk, or `detach`",
+            ));
+        }
         let state = self.admin.cluster_state()?;
         let vm = vm_named(principal, &state, &request.vm)?;
         let (mut spec, _) = wanted(&state, vm);
@@ -76,7 +81,11 @@ impl DisksService {
             edit(&mut spec, &request)?;
         }
         let apply = VmApplyRequest {
-            change: request.change,
+            change: request.change.map(|change| Change {
+                clear: vec![proto::update::ALL.to_owned()],
+                ..change
+            }),
+            detach_disks: request.detach,
             name: vm.name.to_string(),
             spec: Some(spec),
             defined: Some(revision::of(vm)),
@@ -125,8 +134,10 @@ fn edit(spec: &mut VmSpec, request: &VmDiskSetRequest) -> Result<(), Status> {
             spec.disks.remove(position);
             return Ok(());
         }
-        (&[position], Some(mut disk)) => {
-            let known = spec.disks.remove(position);
+        (&[position], Some(disk)) => {
+            let mut known = spec.disks.remove(position);
+            update::omit_source(&mut known);
+            let mut disk = Update::of(request.change.as_ref()).apply(disk, Some(known.clone()))?;
             if disk.volume != known.volume || !(disk.path.is_empty() || disk.path == known.path) {
                 return Err(invalid(format!(
                     "the disk {shown} is {}:{}; move or detach it to use another volume or file",

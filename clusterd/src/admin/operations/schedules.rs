@@ -10,7 +10,9 @@ use tonic::{Code, Status};
 
 use super::backups::retention;
 use super::{OperationsService, schedule_options};
+use crate::admin::consent;
 use crate::admin::error::status;
+use crate::admin::pipeline::Update;
 use crate::admin::principal::{Principal, tags};
 use crate::admin::service::{name, parse_change, vm_named, volume_named};
 
@@ -108,9 +110,10 @@ impl OperationsService {
         principal: &Principal,
         request: ScheduleSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let (change, state) = (
             parse_change(principal, request.change)?,
-            self.admin.cluster_state()?,
+            self.admin.confirmed_state().await?,
         );
         let name = name(&request.name)?;
         let is_unknown = request.spec.is_none() && !state.operations.schedules.contains_key(&name);
@@ -119,12 +122,30 @@ impl OperationsService {
                 format!("there is no schedule {name}; list them: clusterctl backup schedule list");
             return Err(status(Code::NotFound, "E-NOTFOUND", message));
         }
+        let stored = state
+            .operations
+            .schedules
+            .get(&name)
+            .filter(|_| !request.create_only);
+        let before =
+            stored.map(|it| view(principal, &state, (&name, it), self.admin.backend.wall_ms()));
+        let omits_vms = request.spec.iter().all(|it| it.vms.is_empty()) && !update.clears("vms");
+        let keeps_absent_vms = request.keep_absent_vms
+            || (omits_vms && before.iter().any(|it| !it.absent_vms.is_empty()));
+        let spec = request.spec.map(|written| {
+            let spec = update.apply(written, before.and_then(|it| it.spec))?;
+            parse(principal, &state, spec)
+        });
+        let spec = spec.transpose()?;
+        if let (Some(stored), Some(spec)) = (stored, &spec)
+            && !request.prune
+            && self.admin.answered(&change)?.is_none()
+        {
+            consent::keep_retention("backups", stored.spec.retention, spec.retention)?;
+        }
         let command = OperationCommand::SetSchedule {
             name: name.clone(),
-            spec: request
-                .spec
-                .map(|spec| parse(principal, &state, spec))
-                .transpose()?,
+            spec,
         };
         let (index, _) = match command {
             OperationCommand::SetSchedule {
@@ -138,7 +159,7 @@ impl OperationsService {
             OperationCommand::SetSchedule {
                 name,
                 spec: Some(spec),
-            } if request.keep_absent_vms => {
+            } if keeps_absent_vms => {
                 self.propose(&change, OperationCommand::UpdateSchedule { name, spec })
                     .await?
             }

@@ -11,7 +11,9 @@ use tonic::{Code, Status};
 
 use super::backups::retention;
 use super::templates::TemplatesService;
+use crate::admin::consent;
 use crate::admin::error::status;
+use crate::admin::pipeline::Update;
 use crate::admin::principal::{Principal, tags};
 use crate::admin::service::{name, parse_change, vm_named};
 
@@ -86,18 +88,33 @@ impl TemplatesService {
         principal: &Principal,
         request: SnapshotScheduleSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
+        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
         let exists = state.operations.snapshot_schedules.contains_key(&name);
         if request.spec.is_none() && !exists && self.admin.answered(&change)?.is_none() {
             let message = format!("there is no snapshot schedule {name}");
             return Err(status(Code::NotFound, "E-NOTFOUND", message));
         }
-        let spec = request.spec.map(|spec| parse(principal, &state, spec));
+        let schedules = &state.operations.snapshot_schedules;
+        let stored = schedules.get(&name).filter(|_| !request.create_only);
+        let before =
+            stored.map(|it| view(principal, &state, (&name, it), self.admin.backend.wall_ms()));
+        let omits_vms = request.spec.iter().all(|it| it.vms.is_empty()) && !update.clears("vms");
+        let spec = request.spec.map(|written| {
+            let spec = update.apply(written, before.and_then(|it| it.spec))?;
+            parse(principal, &state, spec)
+        });
         let mut spec = spec.transpose()?;
-        if request.keep_absent_vms
+        if let (Some(stored), Some(spec)) = (stored, &spec)
+            && !request.prune
+            && self.admin.answered(&change)?.is_none()
+        {
+            consent::keep_retention("snapshots", stored.spec.retention, spec.retention)?;
+        }
+        if (request.keep_absent_vms || omits_vms)
             && let Some(spec) = &mut spec
-            && let Some(before) = state.operations.snapshot_schedules.get(&name)
+            && let Some(before) = stored
         {
             let listed = before.spec.vms.clone().into_iter();
             spec.vms

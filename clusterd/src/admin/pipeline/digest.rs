@@ -1,14 +1,17 @@
 //! Computes the digest by which the log recognizes a repeated request.
 //!
 //! The hash is fast, and the state and its backups store it. It therefore omits secrets, which could be guessed from it.
+//! A handler instead compares a repeated request's secret with the stored one.
 
 use cluster_model::Call;
 use cluster_model::replicated::level::SIGN_IN;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
+use tonic::{Code, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::schema;
+use crate::admin::error::status;
 
 /// From this format level, the digest covers the call, because a start and a stop have the same encoding. Below it, an
 /// older node must recognize a retry.
@@ -40,6 +43,12 @@ pub(in crate::admin) fn digest(call: Call, level: u32, request: &[u8]) -> u64 {
         None => xxh3_64(request),
     };
     of_call ^ of_request
+}
+
+/// Refuses a repeated request whose secret is not the stored one.
+pub(in crate::admin) fn other_secret() -> Status {
+    let message = "the request ID was already used with another password or key, so this one was not stored; repeat the request with a new ID";
+    status(Code::AlreadyExists, "E-REQUEST", message)
 }
 
 /// Empties the secrets of an encoded message, and keeps every other byte.

@@ -12,16 +12,32 @@ use tonic::Status;
 use super::{RemotesService, refused};
 use crate::admin::access::tokens;
 use crate::admin::error::{invalid, rejected};
+use crate::admin::pipeline::Update;
 use crate::admin::service::{ChangeRequest, name, parse_change, volume_named};
 use crate::admin::{BackendError, Principal};
 use crate::certificates;
 use crate::remote::client;
 
-fn parse_allowance(
+/// Returns the allowance of a remote, or of its unused invitation, after a request.
+fn updated_allowance(
     state: &ClusterState,
-    allowance: Option<Allowance>,
+    name: &Name,
+    update: &Update,
+    written: Option<Allowance>,
 ) -> Result<remote::Allowance, Status> {
-    let allowance = allowance.unwrap_or_default();
+    let invited = state
+        .remotes
+        .invitations
+        .get(name)
+        .filter(|it| it.used_by.is_none());
+    let paired = state.remotes.peers.get(name).map(|it| &it.allowance);
+    let stored = paired.or(invited.map(|it| &it.allowance));
+    let mut stored = stored.and_then(allowance_view);
+    if let Some(stored) = &mut stored {
+        // An allowance still lists the volumes that were removed, which a request cannot name.
+        stored.volumes.retain(|it| volume_named(state, it).is_ok());
+    }
+    let allowance = update.apply(written.unwrap_or_default(), stored)?;
     let volumes = allowance
         .volumes
         .iter()
@@ -62,9 +78,10 @@ impl RemotesService {
         principal: &Principal,
         request: RemoteAddRequest,
     ) -> Result<RemoteAddReply, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);
-        let allowance = parse_allowance(&state, request.allowance)?;
+        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
+        let allowance = updated_allowance(&state, &name, &update, request.allowance)?;
         let own = protocol::own_identity(&state).ok_or(BackendError::NoCluster)?;
         let mut reply = RemoteAddReply {
             cluster: own.name.to_string(),
@@ -89,7 +106,6 @@ impl RemotesService {
         (state.may_write(&pair(own.clone()).into()))
             .and_then(|()| state.may_pair(&name, Some(&token.cluster), &allowance))
             .map_err(|rejection| rejected(&state, &rejection))?;
-        self.admin.backend.confirm().await?;
         let identity = client::pair(self.node.dialer(), &token, &own)
             .await
             .map_err(refused)?;
@@ -142,11 +158,11 @@ impl RemotesService {
         principal: &Principal,
         request: RemoteSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let command = RemoteCommand::Allow {
-            name: name(&request.name)?,
-            allowance: parse_allowance(&*self.admin.cluster_state()?, request.allowance)?,
-        };
+        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
+        let allowance = updated_allowance(&state, &name, &update, request.allowance)?;
+        let command = RemoteCommand::Allow { name, allowance };
         let (index, _) = self.admin.propose(&change, command.into()).await?;
         Ok(Done { log_index: index.0 })
     }

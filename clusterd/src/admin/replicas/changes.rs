@@ -11,10 +11,10 @@ use proto::admin::{
 use tonic::Status;
 
 use super::{ReplicasService, planned, select};
-use crate::admin::Principal;
 use crate::admin::error::invalid;
 use crate::admin::remotes::{optional_name, target};
 use crate::admin::service::parse_change;
+use crate::admin::{Principal, consent};
 use crate::host::volume_files::VolumeFiles;
 use crate::remote::client;
 use crate::replica::role_file;
@@ -146,6 +146,17 @@ impl ReplicasService {
         let settings = change_of(request.sending, request.retention);
         if settings == ReplicaChange::default() {
             return Err(invalid("no setting is given"));
+        }
+        let loses_points = |vm: &&&Vm| {
+            let is_lower = |count: u32| vm.replica.iter().any(|it| count < it.retention.count);
+            (settings.keep)
+                .is_some_and(|count| is_lower(count) && vm.points().count() > count as usize)
+        };
+        if let Some(vm) = vms.iter().find(loses_points).filter(|_| !request.prune) {
+            return Err(consent::required(format!(
+                "this retention permanently deletes the recovery points of {} that it no longer keeps; to allow that, add --prune",
+                vm.name
+            )));
         }
         let set = |vms: &[&Vm]| ReplicaCommand::Set {
             vms: vms.iter().map(|vm| vm.id).collect(),

@@ -1,6 +1,8 @@
 //! Confirms reads with a quorum, so that a node that is cut off never returns old state unnoticed.
 
-use cluster_model::Call;
+use std::sync::Arc;
+
+use cluster_model::{Call, ClusterState};
 use proto::confirm::{ASKS, PROBE, STALE_OK};
 use tonic::{Code, Request, Status};
 
@@ -10,6 +12,13 @@ use crate::admin::principal::Principal;
 use crate::net::{Caller, Credential};
 
 impl AdminService {
+    /// Returns the state with every completed change. An update that is based on an older one would undo them.
+    pub(in crate::admin) async fn confirmed_state(&self) -> Result<Arc<ClusterState>, Status> {
+        self.cluster_state()?;
+        self.backend.confirm().await?;
+        self.cluster_state()
+    }
+
     /// Confirms a read. Without a quorum it fails, unless the caller accepts a marked reply: then it returns the time
     /// at which the node last had a quorum.
     pub(in crate::admin) async fn unconfirmed(

@@ -135,16 +135,24 @@ impl AdminService {
         let Some((method, secret)) = account.secret.as_ref().map(contents) else {
             return Ok(());
         };
-        let (state, secret) = (self.state(), (account.user.as_str(), method, secret));
-        let account = self
-            .cert_store()?
-            .seal_account(secret, |key| accounts::is_used(&state, key));
+        let (state, store) = (self.state(), self.cert_store()?);
+        let account = store.seal_account((account.user.as_str(), method, secret), |key| {
+            accounts::is_used(&state, key)
+        });
         let account =
             account.map_err(|error| status(Code::Internal, "E-FAILED", error.to_string()))?;
         let command = Command::SetAccount { volume, account };
-        self.propose_part(change, "account", command)
-            .await
-            .map(drop)
+        self.propose_part(change, "account", command).await?;
+        // The log answers a repeated request without applying it.
+        let stored = self
+            .state()
+            .accounts
+            .get(&volume)
+            .and_then(|it| store.open_account(&it.account));
+        match stored {
+            Some(stored) if stored != secret => Err(crate::admin::pipeline::other_secret()),
+            _ => Ok(()),
+        }
     }
 
     /// Finds an RBD image or a file on a share that has no token yet, and is therefore not listed.

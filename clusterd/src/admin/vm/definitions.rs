@@ -8,13 +8,14 @@ use proto::admin as wire;
 use proto::admin::{VmReply, VmSetRequest, VmWishRequest};
 use tonic::Status;
 
-use super::{mac_addresses, printable, san, scheduling_policy, spec, test_guest, validation};
+use super::{mac_addresses, printable, san, spec, test_guest, validation};
 use crate::admin::access::{teams, user_data};
 use crate::admin::error::{invalid, redefinition_rejected};
 use crate::admin::network::security;
+use crate::admin::pipeline::Update;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, name, parse_change, vm_named};
-use crate::admin::views;
+use crate::admin::{consent, views};
 
 impl AdminService {
     pub(in crate::admin) async fn vm_set(
@@ -22,6 +23,7 @@ impl AdminService {
         principal: &Principal,
         request: VmSetRequest,
     ) -> Result<VmReply, Status> {
+        let update = Update::of(request.change.as_ref());
         let asked = parse_change(principal, request.change)?;
         let state = self.cluster_state()?;
         let rename = Some(request.rename.as_str()).filter(|name| !name.is_empty());
@@ -60,14 +62,18 @@ impl AdminService {
         };
         let name = rename.map_or(Ok(vm.name.clone()), name)?;
         request.spec.iter().try_for_each(spec::check_bounds)?;
-        let mut written = request.spec;
-        if let Some(spec) = written.as_mut().filter(|spec| spec.scheduling.is_none()) {
-            // An older client drops the policy, which it does not know.
-            spec.scheduling = scheduling_policy::of(&vm.spec.scheduling);
-        }
-        if let Some(written) = &mut written {
-            let current = vm.wanted();
-            spec::keep_device_options(written, &spec::of(&state, &current.spec, &current.disks));
+        let current = vm.wanted();
+        let stored = spec::of(&state, &current.spec, &current.disks);
+        let written = request
+            .spec
+            .map(|it| super::update::apply(&update, it, &stored));
+        let written = written.transpose()?;
+        // The log refuses an outdated request, which may omit a disk only because it is new.
+        if let Some(written) = &written
+            && !request.detach_disks
+            && (request.dry_run || expects == vm.defined)
+        {
+            consent::keep_disks(vm.name.as_str(), &stored.disks, &written.disks)?;
         }
         let (mut spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
         let state = self
@@ -114,13 +120,12 @@ impl AdminService {
             )));
         }
         user_data::refuse_hidden(&mut written)?;
-        spec::keep_notes_and_cloud_init(&mut written, &before.spec);
+        spec::keep_cloud_init_identity(&mut written, &before.spec);
         let stored = before.spec.boot.pc().and_then(|pc| pc.cloud_init.as_ref());
         validation::check_cloud_init(&written, stored.map_or("", |it| &it.user_data))?;
         // A NIC keeps its slot by its MAC address, while the list may be stale after NICs were added or removed.
         written.nic_slots.clear();
         mac_addresses::assign(state, &mut written);
-        security::keep(&mut written, &before.spec);
         san::complete(&mut written, Some(&before.spec));
         spec::generate_cloud_init(&mut written)?;
         let needs_blank_disks = test_guest::needs_blank_disks(&written);

@@ -9,11 +9,10 @@ use tonic::Status;
 
 use crate::admin::error::{invalid, name};
 
-/// Fills in what a request omits from the VM's `current` specification, and generates the names of new adapters.
+/// Gives adapters without names those of the VM's `current` specification, or generates them.
 pub(super) fn complete(spec: &mut wire::VmSpec, current: Option<&VmSpec>) {
     let current = current.and_then(describe);
     let Some(san) = &mut spec.san else {
-        spec.san = current;
         return;
     };
     let known = current.unwrap_or_default().adapters;

@@ -361,37 +361,8 @@ pub(in crate::admin) fn infer_uuid(spec: &mut wire::VmSpec) {
     }
 }
 
-/// Fills in the options that a request leaves unset, as an older client does because it does not know them.
-pub(in crate::admin) fn keep_device_options(spec: &mut wire::VmSpec, current: &wire::VmSpec) {
-    use wire::vm_spec::Boot::Disk;
-    spec.protected = spec.protected.or(current.protected);
-    if let (Some(Disk(boot)), Some(Disk(current))) = (&mut spec.boot, &current.boot) {
-        boot.cpu_flags = boot.cpu_flags.take().or(current.cpu_flags.clone());
-        boot.nested = boot.nested.or(current.nested);
-        boot.compute = boot.compute.or(current.compute);
-        boot.network_boot = boot.network_boot.take().or(current.network_boot.clone());
-        boot.smbios_serial = boot.smbios_serial.take().or(current.smbios_serial.clone());
-        boot.agent_timeout_s = boot.agent_timeout_s.or(current.agent_timeout_s);
-    }
-    for disk in &mut spec.disks {
-        let mut known = current.disks.iter();
-        if let Some(known) = known.find(|it| it.volume == disk.volume && it.path == disk.path) {
-            disk.serial = disk.serial.take().or(known.serial.clone());
-            disk.read_only = disk.read_only.or(known.read_only);
-            disk.limits = disk.limits.or(known.limits);
-        }
-    }
-    for nic in &mut spec.nics {
-        let known = current.nics.iter().find(|it| it.mac == nic.mac);
-        nic.link_down = nic.link_down.or(known.and_then(|it| it.link_down));
-        nic.trunks = nic.trunks.take().or(known.and_then(|it| it.trunks.clone()));
-        nic.rate_bytes_s = nic.rate_bytes_s.or(known.and_then(|it| it.rate_bytes_s));
-    }
-}
-
-/// Keeps the notes and the cloud-init generation that a request leaves unset, and the hash of an unchanged password.
-pub(super) fn keep_notes_and_cloud_init(spec: &mut wire::VmSpec, current: &VmSpec) {
-    spec.notes.get_or_insert_with(|| current.notes.clone());
+/// Keeps the cloud-init generation even if a request replaces the data, and the hash of an unchanged password.
+pub(super) fn keep_cloud_init_identity(spec: &mut wire::VmSpec, current: &VmSpec) {
     if let Some(wire::vm_spec::Boot::Disk(boot)) = &mut spec.boot
         && let Some(cloud_init) = &mut boot.cloud_init
         && let Some(current) = current.boot.pc().and_then(|pc| pc.cloud_init.as_ref())
@@ -464,25 +435,6 @@ mod tests {
         for (spec, word) in cases {
             let refused = written(spec).expect_err(word);
             assert!(refused.message().contains(word), "{refused:?}");
-        }
-    }
-
-    #[test]
-    fn older_client_keeps_device_options() {
-        let spec = |boot, disk: Option<bool>, link: Option<bool>| -> wire::VmSpec {
-            let spec = json!({
-                "boot": {"disk": boot}, "disks": [{"path": "a", "read_only": disk}], "nics": [{"mac": "m", "link_down": link}],
-            });
-            serde_json::from_value(spec).expect("a spec")
-        };
-        let current = spec(json!({"smbios_serial": "S"}), Some(true), Some(true));
-        let cleared = spec(json!({"smbios_serial": ""}), Some(false), Some(false));
-        for (mut written, expected) in [
-            (spec(json!({}), None, None), &current),
-            (cleared.clone(), &cleared),
-        ] {
-            keep_device_options(&mut written, &current);
-            assert_eq!(&written, expected);
         }
     }
 

@@ -77,6 +77,10 @@ impl Endpoint {
                 .map(|path| (parameter_name(&path), path))
                 .collect();
         }
+        if let Some(name) = endpoint.route.parameter {
+            let fields = field_path(&input, name)?;
+            endpoint.query.push((name.to_owned(), fields));
+        }
         Some(endpoint)
     }
 

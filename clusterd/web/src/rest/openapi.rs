@@ -111,6 +111,7 @@ fn parameters(endpoint: &Endpoint, schemas: &mut Schemas) -> Vec<Value> {
     }
     let shared = [
         ("reason", endpoint.change.is_some()),
+        ("clear", endpoint.route.updated.is_some()),
         ("Idempotency-Key", endpoint.change.is_some()),
         ("If-Match", endpoint.revision().is_some()),
         ("If-None-Match", endpoint.create_only().is_some()),
@@ -135,6 +136,12 @@ fn shared_parameters() -> Map<String, Value> {
             "query",
             text(),
             "Why the change is made, for events and the audit log.",
+        ),
+        (
+            "clear",
+            "query",
+            text(),
+            "Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits.",
         ),
         (
             "Idempotency-Key",

@@ -7,6 +7,8 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use cluster_model::Call;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, Value};
+use proto::admin::Change;
+use proto::update::mentioned_fields;
 use serde_json::Value as Json;
 
 use super::endpoint::Endpoint;
@@ -50,6 +52,7 @@ pub fn parse(
         failed_precondition: None,
         warning: None,
     };
+    let mut clear = Vec::new();
     if let Some(body) = body {
         if count_values(body) > VALUES_MAX {
             let message = format!("the body has more than {VALUES_MAX} values; shorten its lists");
@@ -60,9 +63,16 @@ pub fn parse(
         } else {
             Vec::new()
         };
+        let mut body = body.clone();
+        let updated = match endpoint.route.updated {
+            Some(name) if endpoint.body.is_empty() => body.get_mut(name),
+            Some(_) => Some(&mut body),
+            None => None,
+        };
+        clear = updated.map(mentioned_fields).unwrap_or_default();
         json::merge(
             descend(&mut parsed.message, &endpoint.body),
-            body,
+            &body,
             &hidden,
             "",
         )?;
@@ -91,8 +101,12 @@ pub fn parse(
         let value = json::from_text(&field.kind(), text, name)?;
         parsed.message.set_field(&field, value);
     }
-    let reason = parsed.read_query(endpoint, parts.uri.query().unwrap_or_default())?;
-    parsed.read_headers(endpoint, &parts.headers, reason)?;
+    let mut change = Change {
+        clear,
+        ..Change::default()
+    };
+    parsed.read_query(endpoint, parts.uri.query().unwrap_or_default(), &mut change)?;
+    parsed.read_headers(endpoint, &parts.headers, change)?;
     Ok(parsed)
 }
 
@@ -126,9 +140,14 @@ impl Parsed {
         error
     }
 
-    /// Applies the query parameters, and returns `reason`.
-    fn read_query(&mut self, endpoint: &Endpoint, query: &str) -> Result<String, ApiError> {
-        let (mut reason, mut seen) = (String::new(), Vec::<String>::new());
+    /// Applies the query parameters to the request and to its `change`.
+    fn read_query(
+        &mut self,
+        endpoint: &Endpoint,
+        query: &str,
+        change: &mut Change,
+    ) -> Result<(), ApiError> {
+        let mut seen = Vec::<String>::new();
         for (name, text) in form_urlencoded::parse(query.as_bytes()).into_owned() {
             let fields = endpoint.query.iter().find(|(known, _)| *known == name);
             match (name.as_str(), fields) {
@@ -141,7 +160,12 @@ impl Parsed {
                     }
                     message.set_field(field, value);
                 }
-                ("reason", _) if endpoint.change.is_some() => reason = text,
+                ("reason", _) if endpoint.change.is_some() => change.reason = text,
+                ("clear", _) if endpoint.route.updated.is_some() => {
+                    change
+                        .clear
+                        .extend(text.split(',').map(|it| it.trim().to_owned()));
+                }
                 ("stale_ok", _) if endpoint.reads_state() => {
                     self.stale_ok =
                         json::from_text(&Kind::Bool, &text, &name)? == Value::Bool(true);
@@ -167,14 +191,14 @@ impl Parsed {
             }
             seen.push(name);
         }
-        Ok(reason)
+        Ok(())
     }
 
     fn read_headers(
         &mut self,
         endpoint: &Endpoint,
         headers: &HeaderMap,
-        reason: String,
+        mut change: Change,
     ) -> Result<(), ApiError> {
         let text = |name: &str| {
             let value = headers.get(name).map(|value| value.to_str());
@@ -185,11 +209,7 @@ impl Parsed {
         };
         if let Some(fields) = &endpoint.change {
             let key = text("idempotency-key")?;
-            let change = proto::admin::Change {
-                request_id: key.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned),
-                reason,
-                actor: String::new(),
-            };
+            change.request_id = key.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
             let merged = descend(&mut self.message, fields).merge(&*change.encode_to_vec());
             merged.map_err(ApiError::internal)?;
         }

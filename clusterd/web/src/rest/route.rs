@@ -49,6 +49,10 @@ pub struct Route {
     pub omitted: Vec<&'static str>,
     /// A member that the body must have, because the call removes the object without it.
     pub required: Option<&'static str>,
+    /// The request field with the object that the call updates. Its omitted fields keep their values.
+    pub updated: Option<&'static str>,
+    /// A field that is a query parameter, because the body is another field.
+    pub parameter: Option<&'static str>,
     pub reply: Reply,
     /// Whether success is 201 Created.
     pub creates: bool,
@@ -65,6 +69,8 @@ fn route(method: Method, template: &'static str, call: &'static str) -> Route {
         fixed: Vec::new(),
         omitted: Vec::new(),
         required: None,
+        updated: None,
+        parameter: None,
         reply: Reply::Message,
         creates: false,
     }
@@ -113,6 +119,16 @@ impl Route {
 
     pub fn requires(mut self, field: &'static str) -> Route {
         self.required = Some(field);
+        self
+    }
+
+    pub fn updates(mut self, field: &'static str) -> Route {
+        self.updated = Some(field);
+        self
+    }
+
+    pub fn takes(mut self, field: &'static str) -> Route {
+        self.parameter = Some(field);
         self
     }
 

@@ -88,8 +88,8 @@ pub fn routes() -> Vec<Route> {
         post("/v1/vms", "VmCreate").returns("vm").creates(),
         get("/v1/vms/{vm:name}", "VmList").replies(FirstOf("vms"))
             .omits("page").omits("tags").omits("uuid").named("VmGet", "Returns a VM by its name or UUID."),
-        put("/v1/vms/{vm:name}", "VmApply"),
-        patch("/v1/vms/{vm:name}", "VmSet").omits("if_defined").returns("vm"),
+        put("/v1/vms/{vm:name}", "VmApply").updates("spec"),
+        patch("/v1/vms/{vm:name}", "VmSet").updates("spec").omits("if_defined").returns("vm"),
         delete("/v1/vms/{vm:name}", "VmDelete").omits("if_defined"),
         post("/v1/vms/{vm:name}/forget", "VmForget"),
         post("/v1/vms/{vm:name}/start", "VmStart").returns("vm"),
@@ -107,9 +107,9 @@ pub fn routes() -> Vec<Route> {
         get("/v1/vms/{vm}/disks", "VmDiskList"),
         get("/v1/vms/{vm}/disks/{disk}", "VmDiskList").replies(Found("disks"))
             .named("VmDiskGet", "Returns a disk by its serial number, such as `disk-0`."),
-        put("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").body("spec")
+        put("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").body("spec").updates("spec")
             .named("VmDiskSet", "Adds, changes or grows a disk."),
-        delete("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").omits("spec").omits("if_defined")
+        delete("/v1/vms/{vm}/disks/{disk:name}", "VmDiskSet").omits("spec").omits("if_defined").fixes("detach", "true")
             .named("VmDiskDelete", "Detaches a disk, and keeps its file."),
         post("/v1/vms/{vm:name}/disks/{disk}/resize", "VmResize").returns("vm"),
         post("/v1/vms/{vm:name}/prepare", "VmPrepare").returns("vm"),
@@ -134,9 +134,9 @@ pub fn routes() -> Vec<Route> {
         get("/v1/snapshot-schedules", "SnapshotScheduleList"),
         get("/v1/snapshot-schedules/{schedule}", "SnapshotScheduleList").replies(Found("schedules"))
             .named("SnapshotScheduleGet", "Returns a snapshot schedule."),
-        put("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").body("spec")
-            .named("SnapshotScheduleSet", "Adds or replaces a snapshot schedule."),
-        delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec").fixes("keep_absent_vms", "false")
+        put("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").body("spec").updates("spec").takes("prune")
+            .named("SnapshotScheduleSet", "Adds or changes a snapshot schedule."),
+        delete("/v1/snapshot-schedules/{schedule:name}", "SnapshotScheduleSet").omits("spec").fixes("keep_absent_vms", "false").omits("prune")
             .named("SnapshotScheduleDelete", "Removes a snapshot schedule, and keeps its snapshots."),
 
         post("/v1/vms/{vm}/backups", "VmBackupCreate").fixes("client_key", "").fixes("resume", "false"),
@@ -157,9 +157,9 @@ pub fn routes() -> Vec<Route> {
         get("/v1/schedules", "ScheduleList"),
         get("/v1/schedules/{schedule}", "ScheduleList").replies(Found("schedules"))
             .named("ScheduleGet", "Returns a backup schedule."),
-        put("/v1/schedules/{schedule:name}", "ScheduleSet").body("spec")
-            .named("ScheduleSet", "Adds or replaces a backup schedule."),
-        delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec").fixes("keep_absent_vms", "false")
+        put("/v1/schedules/{schedule:name}", "ScheduleSet").body("spec").updates("spec").takes("prune")
+            .named("ScheduleSet", "Adds or changes a backup schedule."),
+        delete("/v1/schedules/{schedule:name}", "ScheduleSet").omits("spec").fixes("keep_absent_vms", "false").omits("prune")
             .named("ScheduleDelete", "Removes a backup schedule, and keeps its backups."),
 
         get("/v1/migrations", "MigrationList"),
@@ -213,15 +213,15 @@ pub fn routes() -> Vec<Route> {
         get("/v1/networks", "NetworkList"),
         get("/v1/networks/{network}", "NetworkList").replies(Found("networks")).omits("check")
             .named("NetworkGet", "Returns a VM network."),
-        put("/v1/networks/{network:network.name}", "NetworkSet").body("network").fixes("remove", "false")
-            .named("NetworkSet", "Adds or replaces a VM network."),
+        put("/v1/networks/{network:network.name}", "NetworkSet").body("network").updates("network").fixes("remove", "false")
+            .named("NetworkSet", "Adds or changes a VM network."),
         delete("/v1/networks/{network:network.name}", "NetworkSet").omits("network").fixes("remove", "true")
             .named("NetworkDelete", "Removes a VM network."),
 
         get("/v1/rules", "RuleList"),
         get("/v1/rules/{rule}", "RuleList").replies(Found("rules")).named("RuleGet", "Returns a placement rule."),
-        put("/v1/rules/{rule:rule.name}", "RuleSet").body("rule").fixes("remove", "false")
-            .named("RuleSet", "Adds or replaces a placement rule."),
+        put("/v1/rules/{rule:rule.name}", "RuleSet").body("rule").updates("rule").fixes("remove", "false")
+            .named("RuleSet", "Adds or changes a placement rule."),
         delete("/v1/rules/{rule:rule.name}", "RuleSet").omits("rule").fixes("remove", "true")
             .named("RuleDelete", "Removes a placement rule."),
 
@@ -234,8 +234,8 @@ pub fn routes() -> Vec<Route> {
         post("/v1/ha/arm", "HaArm"),
 
         get("/v1/remotes", "RemoteList"),
-        post("/v1/remotes", "RemoteAdd"),
-        put("/v1/remotes/{remote:name}/allowance", "RemoteSet").body("allowance"),
+        post("/v1/remotes", "RemoteAdd").updates("allowance"),
+        put("/v1/remotes/{remote:name}/allowance", "RemoteSet").body("allowance").updates("allowance"),
         delete("/v1/remotes/{remote:name}", "RemoteRemove"),
         post("/v1/remotes/{remote}/volumes", "VolumeAddShared").body("volume"),
 
@@ -250,19 +250,19 @@ pub fn routes() -> Vec<Route> {
         get("/v1/volumes/{volume:name}/history", "VolumeHistory"),
 
         get("/v1/mail", "MailGet"),
-        put("/v1/mail", "MailSet").requires("mail")
+        put("/v1/mail", "MailSet").requires("mail").updates("mail")
             .named("MailSet", "Sets the SMTP server and the recipients of alerts."),
         delete("/v1/mail", "MailSet").omits("mail").omits("password")
             .named("MailDelete", "Stops sending alerts by mail."),
         post("/v1/mail/test", "MailTest"),
 
         get("/v1/quotas", "QuotaList"),
-        put("/v1/quotas/{tag}", "QuotaSet").body("quota")
-            .named("QuotaSet", "Adds or replaces a tag's quota."),
+        put("/v1/quotas/{tag}", "QuotaSet").body("quota").updates("quota")
+            .named("QuotaSet", "Adds or changes a tag's quota."),
         delete("/v1/quotas/{tag}", "QuotaSet").omits("quota")
             .named("QuotaDelete", "Removes a tag's quota."),
         get("/v1/teams", "TeamList"),
-        put("/v1/teams/{tag}", "TeamSet").body("lists")
+        put("/v1/teams/{tag}", "TeamSet").body("lists").updates("lists")
             .named("TeamSet", "Sets the networks, VLANs and volumes that a team may use."),
         delete("/v1/teams/{tag}", "TeamSet").omits("lists")
             .named("TeamDelete", "Removes a team's lists."),
@@ -275,12 +275,12 @@ pub fn routes() -> Vec<Route> {
         patch("/v1/users/{user:name}", "UserSet"),
         delete("/v1/users/{user:name}", "UserRemove"),
         get("/v1/sign-in", "SignInSettingsGet"),
-        put("/v1/sign-in/directory", "DirectorySet").requires("directory")
+        put("/v1/sign-in/directory", "DirectorySet").requires("directory").updates("directory")
             .named("DirectorySet", "Sets the LDAP or Active Directory servers."),
         delete("/v1/sign-in/directory", "DirectorySet").omits("directory").omits("bind_password").omits("skip_check")
             .named("DirectoryDelete", "Removes the directory, and ends its users' sessions."),
         post("/v1/sign-in/directory/check", "DirectoryCheck"),
-        put("/v1/sign-in/oidc", "OidcSet").requires("oidc")
+        put("/v1/sign-in/oidc", "OidcSet").requires("oidc").updates("oidc")
             .named("OidcSet", "Sets the OpenID Connect provider."),
         delete("/v1/sign-in/oidc", "OidcSet").omits("oidc").omits("client_secret").omits("skip_check")
             .named("OidcDelete", "Removes the OpenID Connect provider, and ends its users' sessions."),

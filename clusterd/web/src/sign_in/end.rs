@@ -128,5 +128,6 @@ fn change(actor: &str) -> Option<Change> {
         request_id: uuid::Uuid::new_v4().to_string(),
         reason: "the web console session ended".to_owned(),
         actor: actor.to_owned(),
+        clear: Vec::new(),
     })
 }

@@ -173,6 +173,7 @@ fn seeds() -> Vec<Vec<u8>> {
             request_id: id.into(),
             actor: "somebody".into(),
             reason: "because".into(),
+            clear: Vec::new(),
         })
     };
     let spec = admin::VmSpec {

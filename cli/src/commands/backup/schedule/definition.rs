@@ -1,34 +1,18 @@
-//! Converts between the options of `backup schedule set` and `update`, and a schedule's definition.
+//! Applies the options of `backup schedule set` and `update` to a schedule's definition.
 
 use proto::admin::{ScheduleSetRequest, ScheduleSpec};
 
-use super::times::{self, TimeArgs, interval, interval_s};
+use super::times::{TimeArgs, interval_s};
 use crate::client::CliError;
 use crate::commands::backup::RetentionArgs;
 use crate::commands::vm::device_options::bytes_s;
-use crate::output;
-use crate::replacement::list_or;
+use crate::update::list_or;
 use crate::value_error::ValueError;
 
-/// `backup schedule set`.
-#[derive(Debug, clap::Args)]
-#[command(mut_arg("vm", |vm| vm.required_unless_present_any(["tag", "all_vms"])))]
-pub struct SetArgs {
-    /// The schedule's name.
-    pub(super) name: String,
-    /// The volume that receives the backups.
-    #[arg(long, alias = "volume", value_name = "VOLUME")]
-    to_volume: String,
-    #[command(flatten)]
-    options: Options,
-    #[command(flatten)]
-    keep: RetentionArgs,
-}
-
-/// `backup schedule update`.
+/// `backup schedule set` and `update`.
 #[derive(Debug, clap::Args)]
 #[command(mut_group("RetentionArgs", |rules| rules.required(false)))]
-pub struct UpdateArgs {
+pub struct SetArgs {
     /// The schedule's name.
     pub(super) name: String,
     /// The volume that receives the backups.
@@ -38,6 +22,9 @@ pub struct UpdateArgs {
     options: Options,
     #[command(flatten)]
     keep: RetentionArgs,
+    /// Allow a lower retention, which deletes the backups that it no longer keeps.
+    #[arg(long)]
+    pub(super) prune: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -56,7 +43,7 @@ struct Options {
     exclude_disk: Option<Vec<String>>,
     #[command(flatten)]
     times: TimeArgs,
-    /// The time zone, such as Europe/Berlin. Default for `set`: UTC.
+    /// The time zone, such as Europe/Berlin. Default: UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// Read and verify all backups of each VM on the volume at this interval, at most 366d. Default: 7d.
@@ -78,23 +65,25 @@ fn interval_or_default_s(text: &str) -> Result<u32, ValueError> {
 }
 
 impl SetArgs {
-    pub(super) fn spec(&self) -> Result<ScheduleSpec, CliError> {
-        self.options.over(ScheduleSpec {
-            volume: self.to_volume.clone(),
-            every_s: self.options.times.default_every_s(),
-            retention: Some(self.keep.retention()?),
-            ..ScheduleSpec::default()
-        })
-    }
-}
-
-impl UpdateArgs {
     pub(super) fn keeps_vms(&self) -> bool {
         self.options.vm.is_none()
     }
 
-    pub(super) fn over(&self, old: ScheduleSpec) -> Result<ScheduleSpec, CliError> {
-        self.options.over(ScheduleSpec {
+    /// Omitted options keep their values from `old`, or get their defaults in a new schedule.
+    pub(super) fn over(&self, old: Option<ScheduleSpec>) -> Result<ScheduleSpec, CliError> {
+        let options = &self.options;
+        let selects_vms =
+            options.vm.is_some() || options.tag.is_some() || options.all_vms.is_some();
+        if old.is_none() && !(selects_vms && self.to_volume.is_some()) {
+            return Err(CliError::local(
+                "a new schedule needs --to-volume, and --vm, --tag or --all-vms",
+            ));
+        }
+        let old = old.unwrap_or_else(|| ScheduleSpec {
+            every_s: options.times.default_every_s(),
+            ..ScheduleSpec::default()
+        });
+        options.over(ScheduleSpec {
             volume: self.to_volume.clone().unwrap_or(old.volume),
             retention: Some(self.keep.over(old.retention.unwrap_or_default())?),
             ..old
@@ -122,45 +111,6 @@ impl Options {
     }
 }
 
-/// The options that define a schedule, as a user would type them.
-pub(super) fn as_options(spec: &ScheduleSpec) -> Vec<String> {
-    let mut options = Vec::new();
-    for (flag, values) in [
-        ("vm", &spec.vms),
-        ("tag", &spec.tags),
-        ("exclude-disk", &spec.excluded_disks),
-    ] {
-        options.extend(values.iter().map(|value| format!("--{flag} {value}")));
-    }
-    options.extend(times::as_options(spec.every_s, spec.offset_s));
-    let keep = spec.retention.unwrap_or_default();
-    let rate = output::bytes(spec.bandwidth_max_bytes_s).replace(' ', "");
-    let verification = interval(spec.verify_every_s);
-    let single = [
-        (spec.all_vms, "--all-vms".to_owned()),
-        (true, format!("--to-volume {}", spec.volume)),
-        (
-            !spec.time_zone.is_empty(),
-            format!("--time-zone {}", spec.time_zone),
-        ),
-        (
-            spec.verify_every_s > 0,
-            format!("--verify-every {verification}"),
-        ),
-        (
-            spec.bandwidth_max_bytes_s > 0,
-            format!("--bandwidth {rate}/s"),
-        ),
-        (spec.compress, "--compress".to_owned()),
-        (keep.last > 0, format!("--keep-last {}", keep.last)),
-        (keep.daily > 0, format!("--keep-daily {}", keep.daily)),
-        (keep.weekly > 0, format!("--keep-weekly {}", keep.weekly)),
-        (keep.monthly > 0, format!("--keep-monthly {}", keep.monthly)),
-    ];
-    options.extend(single.into_iter().filter(|it| it.0).map(|it| it.1));
-    options
-}
-
 /// The part of a request that needs the highest format level, and that level.
 pub(super) fn needed_level(request: &ScheduleSetRequest) -> Option<(&'static str, u32)> {
     let spec = request.spec.as_ref()?;
@@ -174,43 +124,4 @@ pub(super) fn needed_level(request: &ScheduleSetRequest) -> Option<(&'static str
         (spec.verify_every_s > 0, "--verify-every", 4),
     ];
     parts.into_iter().find(|it| it.0).map(|it| (it.1, it.2))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse<A: clap::Args>(options: &str) -> A {
-        let words = ["clusterctl", "nightly"]
-            .into_iter()
-            .chain(options.split(' '));
-        let matches = A::augment_args(clap::Command::new("clusterctl")).try_get_matches_from(words);
-        A::from_arg_matches(&matches.unwrap()).unwrap()
-    }
-
-    #[test]
-    fn an_update_changes_only_the_named_options() {
-        let options = "--tag prod --all-vms --exclude-disk db:1 --to-volume b --on sun --at 2:30 --time-zone Asia/Tokyo \
-            --verify-every 7d --bandwidth 10MiB/s --compress --keep-daily 7 --keep-monthly 6";
-        let old = parse::<SetArgs>(options).spec().unwrap();
-        assert_eq!(
-            parse::<SetArgs>(&as_options(&old).join(" "))
-                .spec()
-                .unwrap(),
-            old
-        );
-        for (change, expected) in [
-            ("--keep-weekly 4", ""),
-            ("--keep-daily 0", "--keep-daily 7"),
-            ("--at 04:00", "--at 02:30"),
-            ("--on mon", "--on sunday"),
-            ("--tag= --compress=false", "--tag prod --compress"),
-            ("--verify-every 0", "--verify-every 7d"),
-        ] {
-            let new = parse::<UpdateArgs>(change).over(old.clone()).unwrap();
-            let mut dropped = as_options(&old);
-            dropped.retain(|option| !as_options(&new).contains(option));
-            assert_eq!(dropped.join(" "), expected);
-        }
-    }
 }

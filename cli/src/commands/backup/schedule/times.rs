@@ -1,4 +1,4 @@
-//! Converts between options and the interval and offset of a backup or snapshot schedule.
+//! Converts options to the interval and offset of a backup or snapshot schedule.
 
 use crate::client::CliError;
 use crate::span;
@@ -20,10 +20,10 @@ const WEEKDAYS: [&str; 7] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TimeArgs {
-    /// The interval, such as 6h. Default for `set`: 1d, or 7d with --on.
+    /// The interval, such as 6h. Default: 1d, or 7d with --on.
     #[arg(long, value_name = "INTERVAL", value_parser = interval_s)]
     every: Option<u32>,
-    /// The time of day, in UTC unless the schedule has a time zone. Default for `set`: 00:00.
+    /// The time of day, in UTC unless the schedule has a time zone. Default: 00:00.
     #[arg(long, value_name = "HH:MM", value_parser = time_of_day_s)]
     at: Option<u32>,
     /// The day of the week, such as sun.
@@ -51,21 +51,6 @@ impl TimeArgs {
             day_s.saturating_add(self.at.unwrap_or(offset_s % DAY_S)),
         ))
     }
-}
-
-pub(crate) fn as_options(every_s: u32, offset_s: u32) -> Vec<String> {
-    let minutes = offset_s % DAY_S / 60;
-    let mut options = vec![
-        format!("--every {}", interval(every_s)),
-        format!("--at {:02}:{:02}", minutes / 60, minutes % 60),
-    ];
-    if every_s.is_multiple_of(WEEK_S) {
-        options.push(format!(
-            "--on {}",
-            WEEKDAYS[(offset_s / DAY_S % 7) as usize]
-        ));
-    }
-    options
 }
 
 pub(crate) fn interval(seconds: u32) -> String {

@@ -66,6 +66,20 @@ pub(super) const CODES: &[ErrorCode] = &[
         manual: Some("how-to/networks.md#firewall-ports"),
     },
     ErrorCode {
+        name: "E-CONSENT",
+        meaning: "The request would delete data, detach a disk or risk the quorum as a side effect, and was refused.",
+        causes: &[
+            "A list of disks omits one of the VM's.",
+            "A retention is lower than before.",
+            "The cluster would lose its quorum without a node that is being maintained.",
+        ],
+        next_steps: &[
+            "If that is intended, add the flag that the message names. `--yes` does not replace it.",
+            "In the APIs, Terraform and Ansible, set the field of the same name, such as `detach_disks` or `prune`.",
+        ],
+        manual: None,
+    },
+    ErrorCode {
         name: "E-EXISTS",
         meaning: "The name or identity is already in use.",
         causes: &[

@@ -16,6 +16,9 @@ use crate::yaml::{self, Fault, KeyPath, Step};
 pub struct Document {
     pub(super) name: String,
     pub(super) spec: VmSpec,
+    /// The fields of `spec` that the file has. An existing VM keeps the others.
+    #[serde(skip)]
+    pub(super) mentioned: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +41,7 @@ impl Document {
         Document {
             name: vm.name.clone(),
             spec: changes::desired_spec(vm),
+            mentioned: Vec::new(),
         }
     }
 
@@ -72,7 +76,10 @@ impl Document {
     }
 
     fn from_value(value: &Value) -> Result<Document, Fault> {
-        let mut document: Document = yaml::convert(value)?;
+        let mut value = value.clone();
+        let mentioned = value.get_mut("spec").map(proto::update::mentioned_fields);
+        let mut document: Document = yaml::convert(&value)?;
+        document.mentioned = mentioned.unwrap_or_default();
         for nic in &mut document.spec.nics {
             nic.mac = mac::with_colons(&nic.mac);
         }
@@ -272,9 +279,9 @@ spec:
         fn printed_yaml_reads_as_the_same_vm(memory_mib: u64, text: Vec<char>, tag in "no|null|1e3|0x1|007|[a-z]+") {
             let mut documents = Document::parse_all(WEB).unwrap();
             let spec = &mut documents[0].spec;
-            (spec.memory_mib, spec.witness, spec.tags) = (memory_mib, Some(String::from_iter(text)), vec![tag]);
+            (spec.memory_mib, spec.witness, spec.tags) = (memory_mib, Some(String::from_iter(text)).filter(|it| !it.is_empty()), vec![tag]);
             let printed = output::yaml(&documents[0]).unwrap();
-            prop_assert_eq!(Document::parse_all(&printed).unwrap(), documents);
+            prop_assert_eq!(&Document::parse_all(&printed).unwrap()[0].spec, &documents[0].spec);
         }
     }
 }

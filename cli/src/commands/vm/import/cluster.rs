@@ -167,8 +167,7 @@ async fn dry_run(
         spec: Some(spec(&vm, volume)),
         start,
         dry_run: true,
-        defined: None,
-        create_only: false,
+        ..VmApplyRequest::default()
     };
     match connection.operations.vm_apply(request).await {
         Ok(_) => Ok(true),

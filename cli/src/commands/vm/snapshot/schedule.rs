@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::ArgGroup;
 use proto::admin::{
     Retention, SnapshotScheduleListRequest, SnapshotScheduleSetRequest, SnapshotScheduleSpec,
     SnapshotScheduleView,
@@ -10,15 +9,17 @@ use proto::admin::{
 
 use crate::client::{CliError, Connection};
 use crate::commands::backup::schedule::retention_rules;
-use crate::commands::backup::schedule::times::{self, TimeArgs, interval};
+use crate::commands::backup::schedule::times::{TimeArgs, interval};
 use crate::output::{self, Format};
-use crate::replacement::{self, list_or, options};
+use crate::update::{list_or, not_found};
 use crate::{Context, operations};
 
 /// `vm snapshot schedule`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Create or replace a schedule. It deletes only the snapshots that it has taken itself.
+    /// Create a schedule. If it exists, omitted options keep their values.
+    ///
+    /// A new schedule needs --vm or --tag, and a retention rule. It deletes only the snapshots that it has taken itself.
     #[command(
         aliases = ["add", "create"],
         after_help = "\
@@ -30,7 +31,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   clusterctl vm snapshot schedule update hourly --keep-weekly 4")]
-    Update(UpdateArgs),
+    Update(SetArgs),
     /// List the schedules, and the VMs whose snapshots were refused.
     #[command(alias = "ls")]
     List,
@@ -42,45 +43,25 @@ Examples:
     },
 }
 
-/// `vm snapshot schedule set`.
+/// `vm snapshot schedule set` and `update`.
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("retention").required(true).multiple(true).args(KEEP_OPTIONS)))]
 pub struct SetArgs {
     /// The schedule's name.
     name: String,
-    /// Take snapshots of this VM. May be repeated.
-    #[arg(long, value_delimiter = ',', required_unless_present = "tag")]
-    vm: Vec<String>,
-    /// Take snapshots of every VM with this tag, including future ones. May be repeated.
-    #[arg(long, value_delimiter = ',')]
-    tag: Vec<String>,
-    #[command(flatten)]
-    times: TimeArgs,
-    #[command(flatten)]
-    keep: KeepArgs,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(override_usage = "clusterctl vm snapshot schedule update <OPTIONS> <NAME>")]
-#[command(group(ArgGroup::new("changes").required(true).multiple(true).args(KEEP_OPTIONS).args([
-    "vm", "tag", "every", "at", "on",
-])))]
-pub struct UpdateArgs {
-    /// The schedule's name.
-    name: String,
-    /// Replace the VMs with these comma-separated ones. An empty value removes all.
+    /// Take snapshots of these comma-separated VMs. A list replaces the previous one, and an empty value clears it.
     #[arg(long, value_delimiter = ',')]
     vm: Option<Vec<String>>,
-    /// Replace the tags with these comma-separated ones. An empty value removes all.
+    /// Take snapshots of every VM with one of these comma-separated tags, including future ones.
     #[arg(long, value_delimiter = ',')]
     tag: Option<Vec<String>>,
     #[command(flatten)]
     times: TimeArgs,
     #[command(flatten)]
     keep: KeepArgs,
+    /// Allow a lower retention, which permanently deletes the snapshots that it no longer keeps.
+    #[arg(long)]
+    prune: bool,
 }
-
-const KEEP_OPTIONS: [&str; 4] = ["keep_last", "keep_daily", "keep_weekly", "keep_monthly"];
 
 #[derive(Debug, clap::Args)]
 struct KeepArgs {
@@ -115,28 +96,30 @@ pub(super) async fn run(
     command: Command,
 ) -> Result<ExitCode, CliError> {
     let schedules = list(connection).await?;
-    let mut keep_absent_vms = false;
+    let (mut keep_absent_vms, mut prune) = (false, false);
+    let must_exist = matches!(command, Command::Update(_));
     let (name, spec) = match command {
         Command::List => return print(c, &schedules),
         Command::Remove { name } => (name, None),
-        Command::Set(args) => {
-            let (every_s, offset_s) = args.times.over(args.times.default_every_s(), 0)?;
-            let spec = SnapshotScheduleSpec {
-                vms: args.vm,
-                tags: args.tag,
-                every_s,
-                offset_s,
-                retention: Some(args.keep.over(Retention::default())),
-            };
-            (args.name, Some(spec))
-        }
-        Command::Update(args) => {
-            let Some(old) = schedules.iter().find(|it| it.name == args.name) else {
+        Command::Set(args) | Command::Update(args) => {
+            let old = schedules.iter().find(|it| it.name == args.name);
+            if must_exist && old.is_none() {
                 let object = format!("snapshot schedule {}", args.name);
-                return Err(replacement::not_found(&object, "vm snapshot schedule"));
-            };
-            keep_absent_vms = args.vm.is_none() && !old.absent_vms.is_empty();
-            let before = old.spec.clone().unwrap_or_default();
+                return Err(not_found(&object, "vm snapshot schedule"));
+            }
+            let has_retention = args.keep.over(Retention::default()) != Retention::default();
+            if old.is_none() && !(has_retention && (args.vm.is_some() || args.tag.is_some())) {
+                return Err(CliError::local(
+                    "a new schedule needs --vm or --tag, and a retention rule such as --keep-last 1",
+                ));
+            }
+            keep_absent_vms = args.vm.is_none() && old.is_some_and(|it| !it.absent_vms.is_empty());
+            prune = args.prune;
+            let before = old.and_then(|it| it.spec.clone());
+            let before = before.unwrap_or_else(|| SnapshotScheduleSpec {
+                every_s: args.times.default_every_s(),
+                ..SnapshotScheduleSpec::default()
+            });
             let (every_s, offset_s) = args.times.over(before.every_s, before.offset_s)?;
             let spec = SnapshotScheduleSpec {
                 vms: list_or(args.vm, before.vms),
@@ -154,20 +137,11 @@ pub(super) async fn run(
             "keeping a deleted VM needs format level 5; see: clusterctl cluster upgrade status",
         ));
     }
-    if let (Some(view), Some(new)) = (schedules.iter().find(|it| it.name == name), &spec) {
-        let mut old = view.spec.clone().unwrap_or_default();
-        if !keep_absent_vms {
-            old.vms.extend_from_slice(&view.absent_vms);
-        }
-        let object = format!("snapshot schedule {name}");
-        if !replacement::confirm(c, &object, &as_options(&old), &as_options(new))? {
-            return Ok(ExitCode::FAILURE);
-        }
-    }
     let request = SnapshotScheduleSetRequest {
         create_only: false,
+        prune,
         keep_absent_vms,
-        change: c.change(),
+        change: c.replacement(),
         name: name.clone(),
         spec,
     };
@@ -190,21 +164,6 @@ async fn list(connection: &mut Connection) -> Result<Vec<SnapshotScheduleView>, 
     let request = SnapshotScheduleListRequest {};
     let reply = connection.templates.snapshot_schedule_list(request).await?;
     Ok(reply.into_inner().schedules)
-}
-
-fn as_options(spec: &SnapshotScheduleSpec) -> Vec<String> {
-    let keep = spec.retention.unwrap_or_default();
-    let rule = |flag: &str, count: u32| options(flag, (count > 0).then_some(count));
-    [
-        options("--vm", &spec.vms),
-        options("--tag", &spec.tags),
-        times::as_options(spec.every_s, spec.offset_s),
-        rule("--keep-last", keep.last),
-        rule("--keep-daily", keep.daily),
-        rule("--keep-weekly", keep.weekly),
-        rule("--keep-monthly", keep.monthly),
-    ]
-    .concat()
 }
 
 fn row(schedule: &SnapshotScheduleView) -> Vec<String> {

@@ -17,6 +17,7 @@ use super::Refusal;
 use crate::admin::access::accounts::AccountsService;
 use crate::admin::access::providers::{self, text};
 use crate::admin::error::{invalid, rejected, status};
+use crate::admin::pipeline::Update;
 use crate::admin::principal::Principal;
 use crate::admin::service::parse_change;
 use crate::ldap::client::Client;
@@ -38,13 +39,22 @@ impl AccountsService {
         principal: &Principal,
         request: DirectorySetRequest,
     ) -> Result<SignInSettings, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let mut directory = request.directory.as_ref().map(parse).transpose()?;
-        self.admin.backend.confirm().await?;
-        let state = self.admin.cluster_state()?;
+        let state = self.admin.confirmed_state().await?;
         if self.admin.answered(&change)?.is_some() {
+            let stored =
+                (state.sign_in.directory.as_ref()).and_then(|it| it.bind_password.as_ref());
+            providers::check_repeated(&self.node, request.bind_password.as_deref(), stored).await?;
             return Ok(providers::view(&state));
         }
+        let written = (request.directory).or(request
+            .bind_password
+            .as_ref()
+            .map(|_| DirectorySettings::default()));
+        let directory =
+            written.map(|it| parse(&update.apply(it, providers::view(&state).directory)?));
+        let mut directory = directory.transpose()?;
         let unsealed = Command::from(SignInCommand::SetDirectory(directory.clone()));
         (state.may_write(&unsealed)).map_err(|it| rejected(&state, &it))?;
         if let Some(new) = &mut directory {

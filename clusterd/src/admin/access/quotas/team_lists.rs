@@ -7,6 +7,7 @@ use tonic::Status;
 
 use super::QuotasService;
 use crate::admin::error::{invalid, name};
+use crate::admin::pipeline::Update;
 use crate::admin::principal::Principal;
 use crate::admin::service::{parse_change, volume_named};
 
@@ -16,9 +17,13 @@ impl QuotasService {
         principal: &Principal,
         request: TeamSetRequest,
     ) -> Result<Done, Status> {
+        let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, tag) = (self.admin.cluster_state()?, name(&request.tag)?);
-        let team = request.lists.map(|it| parse(&state, &it)).transpose()?;
+        let (state, tag) = (self.admin.confirmed_state().await?, name(&request.tag)?);
+        let lists = request
+            .lists
+            .map(|it| update.apply(it, view(&state, &tag).lists));
+        let team = lists.map(|it| parse(&state, &it?)).transpose()?;
         let warning = team
             .as_ref()
             .and_then(|it| sharing_warning(&state, &tag, it));

@@ -71,7 +71,7 @@ pub(in crate::admin::access) async fn hash(
 }
 
 /// Returns the key that the password protects, if the password is right.
-pub(super) async fn verify(
+pub(in crate::admin::access) async fn verify(
     hash: &PasswordHash,
     password: &str,
 ) -> Result<Option<SealingKey>, Status> {
