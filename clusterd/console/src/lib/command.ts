@@ -19,3 +19,14 @@ export function clusterctl(verb: string, operands: readonly string[] = [], flags
   });
   return ["clusterctl", verb, ...operands.map(shellQuote), ...options].join(" ");
 }
+
+/** A command keeps the value of an omitted flag, so this names the flags that were set in `before` and no longer are. */
+export function withCleared(flags: Record<string, Flag>, before: Record<string, Flag>): Record<string, Flag> {
+  const isSet = (value: Flag) => [value].flat().some(Boolean);
+  const entries = Object.entries(flags).map(([name, value]): [string, Flag] => {
+    if (isSet(value) || !isSet(before[name])) return [name, value];
+    if (before[name] === true) return [`${name}=false`, true];
+    return [name, typeof before[name] === "number" ? 0 : [""]];
+  });
+  return Object.fromEntries(entries);
+}

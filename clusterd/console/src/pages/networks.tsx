@@ -3,7 +3,7 @@ import { Network as NetworkIcon, Pencil, Plus, Shield, Stethoscope, Trash2 } fro
 import { call } from "../api/client";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
-import { clusterctl } from "../lib/command";
+import { clusterctl, withCleared } from "../lib/command";
 import { NONE, pairs } from "../lib/format";
 import { parsePairs } from "../lib/parse";
 import { Tags } from "../ui/badge";
@@ -136,9 +136,13 @@ function NetworkDialog({ network, taken = [] }: { network?: Network; taken?: str
   });
   const { name, bridge, vlan } = values;
   const elsewhere = parsePairs(values.elsewhere) ?? {};
+  const dropped = Object.keys(network?.elsewhere ?? {}).filter((node) => !(node in elsewhere));
+  const on = [...pairs(elsewhere), ...dropped.map((node) => `${node}=`)];
+  const flags = withCleared({ bridge: bridge || "BRIDGE", vlan, on }, { vlan: String(network?.vlan ?? "") });
   const submit = async () => {
     await call("NetworkSet", {
       path: { network: name },
+      query: { clear: "vlan" },
       body: { bridge, vlan: vlan ? Number(vlan) : undefined, elsewhere },
     });
     await check(name).catch(toastError);
@@ -148,7 +152,7 @@ function NetworkDialog({ network, taken = [] }: { network?: Network; taken?: str
       title={network ? `Edit ${name}` : "Add network"}
       action={network ? "Save" : "Add network"}
       operation="NetworkSet"
-      command={clusterctl("network add", [name || "NAME"], { bridge: bridge || "BRIDGE", vlan, on: pairs(elsewhere) })}
+      command={clusterctl("network add", [name || "NAME"], flags)}
       onSubmit={submit}
     >
       {!network && (

@@ -129,7 +129,7 @@ function QuotaDialog({ old, taken = [] }: { old?: Quota; taken?: string[] }) {
       storage_bytes: parseSize(storage),
       priority_max: priority ? Number(priority) : undefined,
     };
-    await call("QuotaSet", { path: { tag }, body: quota });
+    await call("QuotaSet", { path: { tag }, query: { clear: "*" }, body: quota });
     toast(`Saved the quota of ${tag}`);
   };
   return (

@@ -1,10 +1,11 @@
 // The placement rules.
 import { Pencil, Plus, Trash2, Waypoints } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { call } from "../api/client";
 import { useNodeNames } from "../api/names";
 import { useQuery } from "../api/query";
 import type { Schema } from "../api/types";
-import { clusterctl } from "../lib/command";
+import { clusterctl, withCleared } from "../lib/command";
 import { list, pairs } from "../lib/format";
 import { parseList, parsePairs } from "../lib/parse";
 import { StateBadge, Tags } from "../ui/badge";
@@ -144,14 +145,16 @@ function RuleDialog({ rule, taken = [] }: { rule?: Rule; taken?: string[] }) {
     soft: kind !== "preferred-owners" && values.soft,
     by_domain: kind === "anti-affinity" && values.by_domain,
   };
-  const command = clusterctl("rule set", [name || "NAME", kind], {
+  const flags = {
     vm: body.vms.join(),
     tag: body.tags.join(),
     node: body.nodes.join(),
     label: pairs(body.labels).join(),
     soft: body.soft,
     "by-domain": body.by_domain,
-  });
+  };
+  const [initialFlags] = useState(rule ? flags : {});
+  const command = clusterctl("rule set", [name || "NAME", kind], withCleared(flags, initialFlags));
   return (
     <FormDialog
       title={rule ? `Edit ${name}` : "Add rule"}

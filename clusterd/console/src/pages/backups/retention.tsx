@@ -9,6 +9,10 @@ const RULES = ["last", "daily", "weekly", "monthly"] as const;
 export const keepsNothing = (retention: Retention, noun = "backup") =>
   RULES.every((rule) => retention[rule] === 0) && `Keep at least one ${noun}`;
 
+/** Whether saving a schedule would delete backups or snapshots, which the user must allow. */
+export const isLower = (retention: Retention, before?: Retention | null) =>
+  RULES.some((rule) => retention[rule] < (before?.[rule] ?? 0));
+
 export const retentionFlags = (retention: Retention) =>
   Object.fromEntries(RULES.map((rule) => [`keep-${rule}`, retention[rule] || undefined]));
 

@@ -1,9 +1,10 @@
 // The backup schedules with their latest results, and the dialogs that set and remove one.
 import { CalendarClock, Plus } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { allPages, call } from "../../api/client";
 import { ONCE, useLoad, useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
-import { clusterctl } from "../../lib/command";
+import { clusterctl, withCleared } from "../../lib/command";
 import { count, duration } from "../../lib/format";
 import { durationText, parseDuration, parseList, parseRate, sizeText } from "../../lib/parse";
 import { Badge, ObjectLink, Tags, Time } from "../../ui/badge";
@@ -15,7 +16,7 @@ import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { href, navigate } from "../../lib/router";
 import { NameField, useVolumes, VolumeField } from "../vm/fields";
-import { describeRetention, keepsNothing, RetentionFields, retentionFlags } from "./retention";
+import { describeRetention, isLower, keepsNothing, RetentionFields, retentionFlags } from "./retention";
 import { calendarOf, describeInterval, TimesFields, timesFlags, timesOf } from "./times";
 
 type Schedule = Schema<"ScheduleView">;
@@ -54,8 +55,7 @@ const COLUMNS: Column<Schedule>[] = [
   { title: "Keeps", cell: ({ spec }) => spec?.retention && describeRetention(spec.retention) },
   {
     title: "Verifies",
-    cell: ({ spec }) =>
-      spec?.verify_every_s ? `Every ${duration(spec.verify_every_s * 1000)}` : "Weekly",
+    cell: ({ spec }) => (spec?.verify_every_s ? `Every ${duration(spec.verify_every_s * 1000)}` : "Weekly"),
   },
   { title: "Next", value: ({ next_at }) => next_at ?? "", cell: ({ next_at }) => <Time at={next_at} /> },
   { title: "Status", cell: (schedule) => <Health schedule={schedule} /> },
@@ -170,8 +170,11 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     compress: old?.compress ?? false,
     verify: old?.verify_every_s ? durationText(old.verify_every_s) : "",
     retention: old?.retention ?? { last: 0, daily: 7, weekly: 4, monthly: 0 },
+    prune: false,
   });
   const { name, times, retention } = values;
+  const lowers = isLower(retention, old?.retention);
+  const prune = lowers && values.prune;
   const body = {
     vms: parseList(values.vms),
     tags: parseList(values.tags),
@@ -188,7 +191,7 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
   const selectsOthers = body.all_vms || body.tags.length > 0;
   const absent = schedule?.absent_vms.join(", ");
   const vms = useLoad("vms", loadVms, ONCE).data;
-  const command = clusterctl("backup schedule set", [name || "NAME"], {
+  const flags = {
     vm: body.vms,
     tag: body.tags,
     "to-volume": body.volume || "VOLUME",
@@ -196,13 +199,18 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
     "exclude-disk": body.excluded_disks,
     ...timesFlags(times),
     "time-zone": body.time_zone,
-    bandwidth: values.bandwidth.replaceAll(" ", ""),
+    bandwidth: values.bandwidth.replaceAll(" ", "") || (Boolean(old?.bandwidth_max_bytes_s) && "off"),
     compress: body.compress,
     "verify-every": values.verify.replaceAll(" ", ""),
     ...retentionFlags(retention),
+  };
+  const [initialFlags] = useState(old ? flags : {});
+  const command = clusterctl("backup schedule set", [name || "NAME"], {
+    ...withCleared(flags, { ...initialFlags, on: false }),
+    prune,
   });
   const save = async () => {
-    await call("ScheduleSet", { path: { schedule: name }, body });
+    await call("ScheduleSet", { path: { schedule: name }, query: { prune }, body });
     navigate(href("backups", "schedules"));
   };
   return (
@@ -235,6 +243,9 @@ function ScheduleDialog({ schedule }: { schedule?: Schedule }) {
       </FieldRow>
       <CheckField label="Compress" hint="Encrypted backups cannot be compressed." {...field("compress")} />
       <RetentionFields {...field("retention")} />
+      {lowers && (
+        <CheckField required label="Delete the backups that the lower retention no longer keeps" {...field("prune")} />
+      )}
       <DurationField
         label="Verify every"
         placeholder="7d"

@@ -1,20 +1,21 @@
 // The snapshot schedules with their latest results, and the dialogs that set and remove one.
 import { CalendarClock, Plus } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { call } from "../../api/client";
 import { useQuery } from "../../api/query";
 import type { Schema } from "../../api/types";
-import { clusterctl } from "../../lib/command";
+import { clusterctl, withCleared } from "../../lib/command";
 import { count } from "../../lib/format";
 import { parseList } from "../../lib/parse";
 import { Badge, Tags, Time } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { FieldRow, TextField, useForm } from "../../ui/form";
+import { CheckField, FieldRow, TextField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 import { NameField } from "../vm/fields";
-import { describeRetention, keepsNothing, RetentionFields, retentionFlags } from "./retention";
+import { describeRetention, isLower, keepsNothing, RetentionFields, retentionFlags } from "./retention";
 import { calendarOf, describeInterval, TimesFields, timesFlags, timesOf } from "./times";
 
 type Schedule = Schema<"SnapshotScheduleView">;
@@ -126,10 +127,14 @@ function ScheduleDialog({ old, vm }: { old?: Schedule; vm?: string }) {
     tags: old?.spec?.tags.join(", ") ?? "",
     times: timesOf(old?.spec),
     retention: old?.spec?.retention ?? { last: 0, daily: 7, weekly: 0, monthly: 0 },
+    prune: false,
   });
   const { name, times, retention } = values;
+  const lowers = isLower(retention, old?.spec?.retention);
+  const prune = lowers && values.prune;
   const body = { vms: parseList(values.vms), tags: parseList(values.tags), ...calendarOf(times), retention };
   const flags = { vm: body.vms, tag: body.tags, ...timesFlags(times), ...retentionFlags(retention) };
+  const [initialFlags] = useState(old ? flags : {});
   const isTaken = existing.some((it) => it.name === name);
   return (
     <FormDialog
@@ -137,8 +142,11 @@ function ScheduleDialog({ old, vm }: { old?: Schedule; vm?: string }) {
       operation="SnapshotScheduleSet"
       action="Save"
       disabled={keepsNothing(retention, "snapshot") || (isTaken && "A schedule with this name exists")}
-      command={clusterctl("vm snapshot schedule set", [name || "NAME"], flags)}
-      onSubmit={() => call("SnapshotScheduleSet", { path: { schedule: name }, body })}
+      command={clusterctl("vm snapshot schedule set", [name || "NAME"], {
+        ...withCleared(flags, { ...initialFlags, on: false }),
+        prune,
+      })}
+      onSubmit={() => call("SnapshotScheduleSet", { path: { schedule: name }, query: { prune }, body })}
     >
       <NameField label="Name" placeholder="daily" disabled={old !== undefined} {...field("name")} />
       <FieldRow>
@@ -147,6 +155,13 @@ function ScheduleDialog({ old, vm }: { old?: Schedule; vm?: string }) {
       </FieldRow>
       <TimesFields {...field("times")} />
       <RetentionFields {...field("retention")} />
+      {lowers && (
+        <CheckField
+          required
+          label="Delete the snapshots that the lower retention no longer keeps"
+          {...field("prune")}
+        />
+      )}
       <p class="muted">The schedule deletes only the snapshots that it has taken itself.</p>
     </FormDialog>
   );

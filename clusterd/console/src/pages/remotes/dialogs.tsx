@@ -127,7 +127,7 @@ export function AllowanceDialog({ remote }: { remote: Schema<"RemoteView"> }) {
       action="Save"
       operation="RemoteSet"
       command={clusterctl("remote set", [remote.name], flags)}
-      onSubmit={() => call("RemoteSet", { path: { remote: remote.name }, body: allowance })}
+      onSubmit={() => call("RemoteSet", { path: { remote: remote.name }, query: { clear: "*" }, body: allowance })}
     >
       {fields}
     </FormDialog>

@@ -113,16 +113,19 @@ export function EditDialog({ replica: { vm, role, sending: oldSending, retention
     keep: String(old?.keep ?? ""),
     every: old?.keep_every_s ? durationText(old.keep_every_s) : "",
     space: old?.space_bytes ? sizeText(old.space_bytes) : "",
+    prune: false,
   });
   const retention = {
     keep: Number(values.keep),
     keep_every_s: parseDuration(values.every),
     space_bytes: parseSize(values.space) ?? 0,
   };
-  const retentionFlags = { keep: values.keep, "keep-every": values.every, space: values.space || "off" };
+  const lowers = retention.keep < (old?.keep ?? 0);
+  const prune = lowers && values.prune;
+  const retentionFlags = { keep: values.keep, "keep-every": values.every, space: values.space || "off", prune };
   const sends = role === "primary";
   const submit = async () => {
-    const changes = sends ? { sending: sending.request } : { retention };
+    const changes = sends ? { sending: sending.request } : { retention, prune };
     await call("ReplicaSet", { body: { selection: { vms: [vm] }, ...changes } });
     toast(`Saved the replication of ${vm}`);
   };
@@ -141,6 +144,7 @@ export function EditDialog({ replica: { vm, role, sending: oldSending, retention
             <NumberField required label="Older points to keep" max={31} {...field("keep")} />
             <DurationField required label="Time between them" {...field("every")} />
           </FieldRow>
+          {lowers && <CheckField label="Delete the points that are no longer kept" {...field("prune")} />}
           <SizeField
             label="Space for the points"
             hint="New data is refused while the points take more."

@@ -90,7 +90,7 @@ export function DetachDiskDialog({ vm, disk }: { vm: Vm; disk: Schema<"DiskSpec"
       operation="VmSet"
       action="Detach"
       command={clusterctl("vm set", [vm.name], { "remove-disk": disk.path })}
-      onSubmit={() => changeSpec(vm, { disks })}
+      onSubmit={() => changeSpec(vm, { disks }, { detach_disks: true })}
     >
       <p>
         The file <code>{disk.path}</code> ({bytes(disk.size_bytes)}) stays on {disk.volume}, and Add disk can attach it

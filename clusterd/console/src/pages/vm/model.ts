@@ -61,9 +61,14 @@ export const parseMebibytes = (text: string) => parseMemory(text) ?? 0;
 export const parseDiskBytes = (text: string) => parseDiskSize(text) ?? 0;
 
 /** Replaces parts of the definition, unless someone else has changed the VM since `vm` was loaded. */
-export async function changeSpec(vm: Vm, changed: Schema<"VmSpecInput">) {
+export async function changeSpec(vm: Vm, changed: Schema<"VmSpecInput">, { detach_disks = false } = {}) {
   const spec = { ...wantedSpec(vm), ...changed };
-  const after = await call("VmSet", { path: { vm: vm.name }, body: { spec }, ifMatch: vm.defined });
+  const after = await call("VmSet", {
+    path: { vm: vm.name },
+    query: { clear: "*" },
+    body: { spec, detach_disks },
+    ifMatch: vm.defined,
+  });
   const waits = after.next !== null && after.hotplugging.length === 0;
   toast(waits ? `Changed ${vm.name}. Some changes apply at its next start.` : `Changed ${vm.name}.`);
 }
