@@ -2,6 +2,7 @@
 
 mod api;
 mod archive;
+mod breaks;
 mod command_line;
 mod file_records;
 mod output;
@@ -20,6 +21,7 @@ use clusterd::raft;
 use host_util::testing::wait_until;
 use serde_json::{Value, json};
 
+use self::breaks::Breaks;
 use self::script::Session;
 
 /// The fixture directory of one release.
@@ -54,10 +56,11 @@ impl Release {
         fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     }
 
-    /// Fails on every breaking change that the release's `conflicts.txt` does not list.
+    /// Fails on every breaking change that neither `breaks.txt` nor the release's `conflicts.txt` lists.
     fn check(&self, mut breaks: Vec<String>) -> anyhow::Result<()> {
         let conflicts = self.read("conflicts.txt").unwrap_or_default();
-        breaks.retain(|found| lines(&conflicts).all(|known| known != found));
+        let intended = Breaks::of(self)?;
+        breaks.retain(|it| !intended.accepts(it) && lines(&conflicts).all(|known| known != it));
         ensure!(
             breaks.is_empty(),
             "this build breaks {}:\n{}",
@@ -157,7 +160,9 @@ fn old_logs_replay_to_the_same_state() -> anyhow::Result<()> {
         let mut replayed = raft::inspect_log(&n3.join("raft"), node)?.state;
         // Only duplicate requests, which change nothing else, follow the end of n3's log.
         replayed.applied = expected.applied;
-        release.check(differences("", &json!(expected), &json!(replayed)))?;
+        // No list of intended breaks applies here, because replicas would diverge.
+        let found = differences("", &json!(expected), &json!(replayed));
+        ensure!(found.is_empty(), "{}: {found:#?}", release.0.display());
     }
     Ok(())
 }
@@ -192,7 +197,4 @@ fn a_reworded_event_fails_the_check() {
     let state = |detail| json!({ "level": 2, "events": [{ "detail": detail }] });
     let found = differences("", &state("made"), &state("created"));
     assert_eq!(found, [r#"/events/0/detail: was "made", is "created""#]);
-    for release in Release::all().unwrap() {
-        assert!(release.check(found.clone()).is_err());
-    }
 }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tests::cluster::{TestCluster, shift_wall_clock};
 use tests::ctl::CommandOutput;
 
+use super::breaks::Breaks;
 use super::command_line::Programs;
 use super::output::Output;
 use super::{Release, lines};
@@ -114,6 +115,11 @@ impl Session {
     /// Runs lines that need not be in a fixture.
     pub async fn run_text(&mut self, release: &Release, script: &str) -> anyhow::Result<()> {
         let fixture = release.0.display().to_string();
+        let breaks = if self.programs.0 == Programs::current()?.0 {
+            Breaks::of(release)?
+        } else {
+            Breaks::default()
+        };
         for line in lines(script) {
             let expand = |word: &str| {
                 let word = word
@@ -123,7 +129,7 @@ impl Session {
                     word.replace(&format!("{{{name}}}"), value)
                 })
             };
-            let words: Vec<String> = line.split(' ').map(expand).collect();
+            let words: Vec<String> = breaks.rewrite(line).split(' ').map(expand).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             println!("{line}");
             self.step(line, &words)
