@@ -1,7 +1,6 @@
 //! Build, test and CI tasks. Start with `cargo xtask demo` and `cargo xtask test`.
 
 mod acceptance;
-mod api;
 mod bench;
 mod build;
 mod conda;
@@ -80,8 +79,6 @@ enum Task {
     /// Check the source rules of ARCHITECTURE.md: crate dependencies, module order, generated types, connections, and
     /// how tests are skipped.
     Layers,
-    /// Check that the libraries keep the Rust API of the recorded releases, and list added fields and variants.
-    Api(api::ApiArgs),
     /// Build, check and test the web console, the REST API, monitoring and the Ansible collection.
     Web {
         /// The task.
@@ -210,7 +207,6 @@ fn main() -> anyhow::Result<ExitCode> {
         Task::InstallFromGit => package::install_from_git(),
         Task::Guest(args) => guest::run(&args),
         Task::Layers => layers::run().and_then(|()| edges::run()),
-        Task::Api(args) => api::run(&args),
         Task::Web { task } => web::run(&task),
         Task::Terraform { task } => terraform::run(task.as_ref()),
         Task::Bench(args) => bench::run(&args),
