@@ -53,7 +53,6 @@ pub fn test(root: &Path, args: &[String]) -> anyhow::Result<()> {
             .current_dir(root.join("tests/api"))
             .arg("tools/test_terraform.py")
             .args(args)
-            .env("PYTHONPATH", build::root().join("tests/api/plugins"))
             .env("BATON_PROGRAMS", programs)
             .env("BATON_PROVIDER", provider),
     )

@@ -32,8 +32,7 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
     }
     test::ignored("compat::site_upgrade::", &variables)?;
     let modules = ["drain", "inventory", "vm"].map(|it| format!("test_ansible_{it}.py"));
-    let args = [&["-pupgraded_cluster".to_owned()], &modules[..]].concat();
-    terraform::test(&source(&release)?, &args)
+    terraform::test(&source(&release)?, &modules)
 }
 
 /// Records the compatibility fixtures of the release.

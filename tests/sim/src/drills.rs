@@ -92,7 +92,8 @@ impl World {
         let rng = StdRng::seed_from_u64(seed);
         let nodes = if drill == Drill::Split { 5 } else { 3 };
         let mode = drill.lease_mode();
-        let mut world = World::with(rng, [nodes, nodes], 1, mode, mutant, verbose);
+        let level = cluster_model::LEVELS.newest;
+        let mut world = World::with(rng, [nodes, nodes], 1, mode, level, mutant, verbose);
         world.drill = Some(DrillState {
             drill,
             victim: None,

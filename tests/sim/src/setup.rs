@@ -38,6 +38,7 @@ pub fn log(
     disks: &[Vec<DiskSpec>],
     until_fenced: Option<usize>,
     mode: LeaseMode,
+    level: u32,
 ) -> Vec<Entry> {
     let mut commands = vec![Command::InitCluster {
         id: "simulated".into(),
@@ -45,7 +46,7 @@ pub fn log(
         broker_uid: 5_000,
         node_name: name("n1"),
         address: "127.0.0.1:1".into(),
-        level: cluster_model::LEVELS.newest,
+        level,
     }];
     for number in 2..=nodes {
         commands.extend(join(number));

@@ -7,7 +7,7 @@ mod network;
 
 use std::collections::BTreeMap;
 
-use cluster_model::{Name, NodeId, Token, Vm, VolumeId};
+use cluster_model::{LEVELS, Name, NodeId, Token, Vm, VolumeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -90,6 +90,11 @@ pub struct World {
 impl World {
     /// Creates a random cluster, and schedules its faults and requests.
     pub fn new(seed: u64, mutant: Option<Mutant>, verbose: bool) -> World {
+        World::at_level(seed, LEVELS.newest, mutant, verbose)
+    }
+
+    /// Like [`World::new`], for a cluster that was created at `level`. The invariants hold only at the newest level.
+    pub fn at_level(seed: u64, level: u32, mutant: Option<Mutant>, verbose: bool) -> World {
         let mut rng = StdRng::seed_from_u64(seed);
         let members = match rng.random_range(0..8) {
             0 | 1 => 5,
@@ -100,7 +105,15 @@ impl World {
         let count = members + usize::from(rng.random_ratio(1, 4));
         let machines = rng.random_range(2..=4);
         let mode = LeaseMode::of(seed, mutant);
-        let mut world = World::with(rng, [members, count], machines, mode, mutant, verbose);
+        let mut world = World::with(
+            rng,
+            [members, count],
+            machines,
+            mode,
+            level,
+            mutant,
+            verbose,
+        );
         world.sets_leases = seed.is_multiple_of(4);
         world.has_rules = seed.is_multiple_of(3);
         world.calm_at = world.now + world.rng.random_range(20..50) * S;
@@ -129,6 +142,7 @@ impl World {
             [3, 3],
             machines,
             LeaseMode::Off,
+            LEVELS.newest,
             mutant,
             verbose,
         )
@@ -140,6 +154,7 @@ impl World {
         [members, count]: [usize; 2],
         machines: usize,
         lease_mode: LeaseMode,
+        level: u32,
         mutant: Option<Mutant>,
         verbose: bool,
     ) -> World {
@@ -149,7 +164,7 @@ impl World {
         // In a quarter of the runs, one VM has `run-until-fenced`, unless storage leases would then go unused.
         let is_needed = machines == 1 && lease_mode != LeaseMode::Off;
         let until_fenced = (rng.random_ratio(1, 4) && !is_needed).then_some(0);
-        let log = setup::log(count, &disks, until_fenced, lease_mode);
+        let log = setup::log(count, &disks, until_fenced, lease_mode, level);
         let server = Server {
             up: true,
             checks: mutant != Some(Mutant::OldTokensWrite),

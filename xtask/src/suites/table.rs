@@ -146,8 +146,8 @@ pub const ALONE: Patterns = &[
 pub const NOT_TESTS: Patterns = &[
     // These record fixtures.
     "cluster-model/src::replicated::level::tests::golden",
+    "tests/sim/tests/simulation::recorded_logs::write_logs",
     "tests/tests/field::compat::record",
-    "xtask/src::api::tests::record_the_sample_library",
     // Another test runs this as its child process.
     "vmm/tests/monitor::confinement::the_attacker",
 ];

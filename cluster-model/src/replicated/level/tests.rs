@@ -15,11 +15,12 @@ use crate::replicated::state::operations::{NewVm, Task};
 use crate::testing::{World, name, pc};
 
 /// The output of each frozen level, oldest first.
-const GOLDEN: [&str; 4] = [
+const GOLDEN: [&str; 5] = [
     include_str!("../../../tests/levels/1.json"),
     include_str!("../../../tests/levels/2.json"),
     include_str!("../../../tests/levels/3.json"),
     include_str!("../../../tests/levels/4.json"),
+    include_str!("../../../tests/levels/5.json"),
 ];
 
 /// Serializes every command, the facts of every kind of message, and a sample state.
@@ -148,7 +149,7 @@ fn features_are_refused_below_their_level() {
 
 #[test]
 fn frozen_levels_gain_no_field_or_variant() {
-    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463, 471];
+    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463, 471, 0];
     let listed = [
         cluster::listed(),
         commands::listed(),

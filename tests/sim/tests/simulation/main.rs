@@ -3,5 +3,6 @@
 mod histories;
 mod lun;
 mod matrix;
+mod recorded_logs;
 mod storage_leases;
 mod two_logs;

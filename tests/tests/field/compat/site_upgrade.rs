@@ -1,4 +1,4 @@
-//! Upgrades a site that uses every kind of volume and a paired cluster, and then uses the new features on its VMs.
+//! Upgrades a site that uses every kind of volume and a paired cluster, and then uses this build on its VMs.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ const PASSWORD: &str = "correct-horse-battery";
 
 #[test]
 #[ignore = "needs QEMU, Samba, Ceph and the programs of a release: cargo xtask upgrade"]
-fn a_site_keeps_its_guests_and_gains_the_new_features() -> anyhow::Result<()> {
+fn a_site_keeps_its_guests_teams_and_replicas() -> anyhow::Result<()> {
     if let Some(why) = MixedSite::missing() {
         host_util::skip!("site_upgrade", "{why}");
         return Ok(());
@@ -54,7 +54,7 @@ async fn scenario(site: &mut MixedSite, old: &Path, new: &Path) -> anyhow::Resul
     .await?;
 
     site.use_client(new);
-    use_new_features(site, &backups).await?;
+    use_stored_data(site, &backups).await?;
     each_guest(site, "-y vm snapshot delete {vm} old").await?;
 
     println!("the old client, with new monitors");
@@ -94,6 +94,10 @@ async fn populate(site: &mut MixedSite) -> anyhow::Result<Vec<String>> {
             &format!("user add bob --role operator --tag shop {password}"),
             "quota set shop --max-vcpus 8",
             "cluster set balance_auto=false",
+            "team set shop --network prod --volume nfs,smb,rbd,lun",
+            "network update prod --guards mac",
+            "backup schedule update often --all-vms --compress --time-zone Europe/Berlin",
+            "replica create --tag prod --tag shop --to-cluster west --to-volume vol-a --every 30s",
         ],
     )
     .await?;
@@ -121,21 +125,17 @@ async fn upgrade(site: &mut MixedSite, old: &Path, new: &Path) -> anyhow::Result
     run(site, &["-y cluster upgrade finalize"]).await
 }
 
-/// Uses what level 5 has added, without a restart of a guest.
-async fn use_new_features(site: &mut MixedSite, backups: &[String]) -> anyhow::Result<()> {
+/// Uses this build on what the old release has stored, without a restart of a guest.
+async fn use_stored_data(site: &mut MixedSite, backups: &[String]) -> anyhow::Result<()> {
     run(
         site,
         &[
-            "team set shop --network prod --volume nfs,smb,rbd,lun",
-            "network update prod --guards mac",
-            "backup schedule update often --all-vms --compress --time-zone Europe/Berlin",
             "volume set nfs --served-by n3",
             "volume set nfs --external",
             "node cordon n3",
             "uncordon n3",
             "cluster silence --for 1h",
             "cluster silence --end",
-            "replica create --tag prod --tag shop --to-cluster west --to-volume vol-a --every 30s",
         ],
     )
     .await?;
