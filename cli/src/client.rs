@@ -296,8 +296,6 @@ pub fn change(request_id: Option<String>, reason: &str) -> Change {
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::QuorumChannel as Noted;
-#[doc(hidden)]
-pub use crate::compat::OTHER_NODE_PATIENCE;
 
 #[cfg(test)]
 mod tests;

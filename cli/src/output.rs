@@ -347,8 +347,6 @@ pub fn confirm(yes: bool, question: &str) -> Result<bool, CliError> {
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::OutputOption as Asked;
-#[doc(hidden)]
-pub use crate::compat::told_to_end;
 
 #[cfg(test)]
 mod tests {

@@ -40,10 +40,6 @@ pub fn now_ms() -> u64 {
         })
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::compat::{life_s, patience_s};
-
 #[cfg(test)]
 mod tests {
     use super::*;

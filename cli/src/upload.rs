@@ -244,8 +244,6 @@ pub fn name_of(path: &Path) -> String {
 // Public paths of earlier releases.
 #[doc(hidden)]
 pub use self::{Destination as To, LocalImage as Local};
-#[doc(hidden)]
-pub use crate::compat::give_up;
 
 #[cfg(test)]
 mod tests {

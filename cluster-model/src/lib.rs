@@ -32,7 +32,6 @@
 pub mod access;
 pub mod ceph;
 pub mod cluster;
-mod compat;
 mod feature_levels;
 pub mod ids;
 pub mod json;
@@ -54,7 +53,6 @@ pub use access::{
     Bearer, Call, CallerIdentity, Denied, MemberStatus, ProposalDenied, TokenRefusal, authorise,
     authorise_new,
 };
-pub use compat::*;
 pub use feature_levels::{LEVELS, Levels};
 pub use ids::{
     DiskId, Incarnation, LogIndex, MigrationId, Name, NameError, NodeId, OperationId, RequestId,

@@ -62,7 +62,6 @@ pub mod backup;
 pub mod certificates;
 pub mod check;
 pub mod clock;
-mod compat;
 pub mod config;
 pub mod controllers;
 pub mod event_logger;
@@ -104,5 +103,4 @@ pub mod trust;
 pub mod watchdog_device;
 pub mod webhook;
 
-pub use compat::*;
 pub use raft;

@@ -61,7 +61,6 @@
 mod admission;
 mod capabilities;
 mod clock;
-mod compat;
 mod compression;
 mod delta;
 mod disks;
@@ -88,7 +87,6 @@ mod wire;
 
 pub use capabilities::{Agreed, Capabilities};
 pub use clock::monotonic_ns;
-pub use compat::*;
 pub use disks::{
     CopyStage, CopyStatus, DiskSink, DiskSource, DiskStream, DiskStreams, Finish, copy_disks,
     local_sinks, take_disks,

@@ -33,10 +33,8 @@
 
 pub use cluster_model::node::phase;
 pub use cluster_model::ownership::lease_deadline::permit;
-pub use compat::*;
 
 pub mod clock;
-mod compat;
 pub mod config;
 pub mod console;
 pub mod control;

@@ -61,7 +61,6 @@ pub const HIDDEN_TEXT: &str = "(hidden from viewers)";
 
 pub mod address;
 pub mod cloud_init;
-mod compat;
 pub mod confirm;
 mod field_count;
 mod hardware;
@@ -81,8 +80,6 @@ pub mod unix;
 pub mod update;
 pub mod words;
 pub mod yaml_nesting;
-
-pub use compat::*;
 
 #[cfg(test)]
 mod tests {

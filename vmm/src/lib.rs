@@ -32,7 +32,6 @@ mod async_fd;
 pub mod build_error;
 pub mod builtin;
 pub mod builtin_driver;
-mod compat;
 pub mod confine;
 pub mod disk_server;
 pub mod disks;
@@ -49,5 +48,3 @@ pub mod run_log;
 pub mod spec;
 pub mod tap;
 mod usage;
-
-pub use compat::*;

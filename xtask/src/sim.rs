@@ -10,7 +10,13 @@ const PROFILE: &str = "sim";
 pub fn run(tests: bool, mut args: Vec<String>) -> anyhow::Result<()> {
     if tests {
         // The unit tests would compile the library a second time.
-        build::run(cargo("test", "sim").args(["--test", "simulation", "--", "--include-ignored", "--skip=write_logs"]))?;
+        build::run(cargo("test", "sim").args([
+            "--test",
+            "simulation",
+            "--",
+            "--include-ignored",
+            "--skip=write_logs",
+        ]))?;
         if args.is_empty() {
             return Ok(());
         }

@@ -192,7 +192,3 @@ fn row(image: &ImageView) -> Vec<String> {
         content,
     ]
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::compat::meant;

@@ -314,7 +314,3 @@ async fn show(c: &Context, name: &str) -> Result<ExitCode, CliError> {
     }
     Ok(ExitCode::SUCCESS)
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::compat::token_line;

@@ -41,7 +41,6 @@
 #![forbid(unsafe_code)]
 
 mod codec;
-mod compat;
 #[cfg(test)]
 mod crash;
 mod dial;
@@ -76,7 +75,6 @@ use cluster_model::{ClusterState, NodeId};
 use openraft::{Config, SnapshotPolicy};
 
 pub use codec::DecodeError;
-pub use compat::*;
 pub use dial::Dial;
 pub use disk::StoreError;
 pub use error::{ProposeError, WaitError};

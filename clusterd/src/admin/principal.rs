@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use cluster_model::access::Activity;
-use cluster_model::trust::{self, Call, CallerIdentity, Sha256};
+use cluster_model::access::{self, Call, CallerIdentity, Sha256};
 use cluster_model::{ClusterState, DiskSpec, Name, Object, Vm, VmId, VmSpec};
 use prost::Message;
 use proto::token::{normalize_bearer, parse_bearer};
@@ -150,8 +150,8 @@ impl Principal {
     }
 
     /// Builds the audit data for a change.
-    pub(super) fn record(&self, reason: &str) -> trust::Asked {
-        trust::Asked {
+    pub(super) fn record(&self, reason: &str) -> cluster_model::AuditContext {
+        cluster_model::AuditContext {
             from: self.from.clone(),
             reason: reason.to_owned(),
             method: self.call.to_string(),
@@ -223,10 +223,10 @@ impl Principal {
             );
             return Err(status(Code::PermissionDenied, "E-DENIED", message));
         }
-        let denied = trust::Denied {
+        let denied = access::Denied {
             who: self.who.to_string(),
             call: self.call,
-            needs: trust::Needs::Tags(tags.clone()),
+            needs: access::Needs::Tags(tags.clone()),
         };
         Err(refuse(self, &denied))
     }
@@ -269,7 +269,7 @@ impl Principal {
         state
             .authorize_spec(&self.who, before, spec, disks)
             .map_err(|denied| refuse(self, &denied))?;
-        if self.who.role() >= Some(trust::Role::Admin) && self.narrowed_to().is_none() {
+        if self.who.role() >= Some(access::Role::Admin) && self.narrowed_to().is_none() {
             return Ok(());
         }
         if spec.witness.is_some() {
@@ -323,7 +323,7 @@ fn who(
         return Ok((who, Some(header)));
     }
     let may_lead =
-        |node| state.peer_standing(node) == trust::MemberStatus::Member { may_lead: true };
+        |node| state.peer_standing(node) == access::MemberStatus::Member { may_lead: true };
     let who = match &caller.shown {
         Credential::Local { uid } => CallerIdentity::Local { uid: *uid },
         Credential::Node(identity) => match text(FOR_LOCAL).map(str::parse) {
@@ -343,7 +343,7 @@ fn local_viewer(user: &str) -> Result<CallerIdentity, Status> {
     Ok(CallerIdentity::Bearer(cluster_model::Bearer {
         token: String::new(),
         user: name(user).or_else(|_| name("local"))?,
-        role: trust::Role::Viewer,
+        role: access::Role::Viewer,
         tags: BTreeSet::new(),
     }))
 }
@@ -361,11 +361,11 @@ fn bearer(header: &str, state: &ClusterState, now_ms: u64) -> Result<CallerIdent
 }
 
 fn allowed(principal: &Principal, on: Option<&Vm>) -> Result<(), Status> {
-    trust::authorise(&principal.who, principal.call, on)
+    access::authorise(&principal.who, principal.call, on)
         .map_err(|denied| refuse(principal, &denied))
 }
 
-pub(super) fn refuse(principal: &Principal, denied: &trust::Denied) -> Status {
+pub(super) fn refuse(principal: &Principal, denied: &access::Denied) -> Status {
     metrics::counter!("clusterd_calls_refused_total").increment(1);
     tracing::warn!(from = principal.from, %denied, "refused");
     match principal.who {

@@ -15,7 +15,6 @@
 //! | `path` | Negotiates and tests an RDMA path |
 //! | `stream` | The byte stream |
 
-mod compat;
 mod credits;
 mod offer;
 mod path;
@@ -23,7 +22,6 @@ mod queue;
 mod stream;
 mod verbs;
 
-pub use compat::*;
 pub use path::{DeviceAddress, Devices, Path, Turn, agree};
 pub use stream::RdmaStream;
 pub use verbs::{DeviceList, Unavailable};

@@ -28,7 +28,6 @@
 
 pub mod aio;
 pub mod backed;
-mod compat;
 pub mod device;
 pub mod dialer;
 pub mod disk;

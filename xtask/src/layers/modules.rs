@@ -1,8 +1,8 @@
 //! Checks the order of modules within a crate.
 //!
 //! Each `lib.rs` lists its modules in a `| Module |` table, lowest layer first. Production code may import only from
-//! earlier rows. Any other module can order its submodules with such a table. `compat` is not listed, and nothing
-//! may import from it.
+//! earlier rows. Any other module can order its submodules with such a table. The `compat` of `cli` is not
+//! listed, because commands and its workflows call each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -96,10 +96,6 @@ fn violations(
                         order[later],
                         order[own_row],
                     ));
-                } else if parent.is_empty() && is_former_path(code, target, path) {
-                    found.push(format!(
-                        "{file}: `{path}` is a former path; use the current one"
-                    ));
                 }
             }
         }
@@ -107,29 +103,18 @@ fn violations(
     found
 }
 
-/// The root re-exports `compat::*`, so a name that the root does not mention comes from there.
-fn is_former_path(code: &BTreeMap<Module, String>, target: &Module, path: &str) -> bool {
-    let name = path.split("::").next().unwrap_or_default();
-    let mentions = |file| {
-        code.get(&module_of(file))
-            .is_some_and(|text| sources::words(text).any(|word| word == name))
-    };
-    *target == ["compat"] || (target.is_empty() && mentions("compat") && !mentions("lib"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const LIB: &str = "//! | Module | Purpose |\n//! |---|---|\n//! | [`low`] | `x` |\n//! | `high` | y |\n\
-        mod compat;\npub mod low;\nmod high;\n#[cfg(test)]\nmod testing;\npub use high::High;\npub use compat::*;";
+        pub mod low;\nmod high;\n#[cfg(test)]\nmod testing;\npub use high::High;";
 
     fn check(changed: (&str, &str)) -> Vec<String> {
         let files = [
             ("lib", LIB),
             ("low", ""),
             ("high", "use crate::low::Low;"),
-            ("compat", "pub use crate::high as old;"),
             changed,
         ];
         let code = BTreeMap::from(files.map(|(file, text)| (module_of(file), text.to_owned())));
@@ -147,8 +132,6 @@ mod tests {
             ("low", "use crate::{\n    high::{High},\n};"),
             ("low", "fn f(_: super::high::High) {}"),
             ("low", "use crate::High;"),
-            ("low", "use crate::old::High;"),
-            ("low", "use crate::compat::old;"),
             ("low/part", "use super::super::high;"),
         ] {
             assert_eq!(check(import).len(), 1, "{import:?}");

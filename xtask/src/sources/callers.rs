@@ -46,9 +46,7 @@ fn production() -> Sources {
         lines.any(|line| line.contains("cluster-model"))
     });
     let mut files = super::read(users.map(|member| format!("{member}/src"))).unwrap();
-    files.retain(|path, _| {
-        !is_test(path) && !path.ends_with("/testing.rs") && !path.ends_with("/compat.rs")
-    });
+    files.retain(|path, _| !is_test(path) && !path.ends_with("/testing.rs"));
     files.values_mut().for_each(|text| *text = code(text));
     files
 }

@@ -189,8 +189,7 @@ fn modules() -> Vec<Module> {
     let module = |(file, text): (String, String)| {
         let name = file.rsplit_once("/src/")?.1.strip_suffix(".rs")?;
         let path = match name {
-            // The root re-exports all of `compat`.
-            "lib" | "compat" => "crate".to_owned(),
+            "lib" => "crate".to_owned(),
             _ => format!("crate::{}", name.replace('/', "::")),
         };
         let is_test = name
@@ -220,7 +219,7 @@ fn paths_aliases_and_methods_are_detected() {
         ),
         (apply, "super::super::scheduling::drain::next(state);"),
         (apply, "crate::Fleet::new(state);"),
-        (apply, "use crate::NoPlace;"),
+        (apply, "use crate::PlacementError;"),
         (apply, "use crate::*;"),
         (
             apply,
@@ -228,7 +227,7 @@ fn paths_aliases_and_methods_are_detected() {
         ),
         (
             "crate::replicated::rules::snapshots",
-            "use crate::placement::rank;",
+            "use crate::scheduling::placement::rank;",
         ),
         ("crate::scheduling::drain", "impl ClusterState {"),
         (
@@ -236,13 +235,7 @@ fn paths_aliases_and_methods_are_detected() {
             "impl<'s> Ord for RuleTerms<'s> {",
         ),
     ] {
-        let root = Module::new(
-            "crate",
-            concat!(
-                include_str!("../../../cluster-model/src/lib.rs"),
-                include_str!("../../../cluster-model/src/compat.rs")
-            ),
-        );
+        let root = Module::new("crate", include_str!("../../../cluster-model/src/lib.rs"));
         let found = violations(&[root, Module::new(path, source)]);
         assert_eq!(found.len(), 1, "{source}: {found:?}");
     }

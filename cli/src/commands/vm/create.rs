@@ -488,10 +488,6 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     await_start(c, &mut connection, &args.name, preferred).await
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::compat::for_another;
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;

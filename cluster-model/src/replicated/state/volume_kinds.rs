@@ -189,7 +189,11 @@ mod tests {
             };
             assert_eq!(VolumeKind::of(url), kind, "{url}");
             assert_eq!(Capabilities::of(url, FenceClass::None), expected, "{url}");
-            assert_eq!(kind.needs_broker(), expected.needs_broker(), "{url}");
+            assert_eq!(
+                kind.needs_broker(),
+                expected.is_brokered || expected.has_account,
+                "{url}"
+            );
             let fenced = Capabilities::of(url, FenceClass::Reservation);
             assert_eq!(fenced.can_redirect, expected.checks_tokens, "{url}");
         }

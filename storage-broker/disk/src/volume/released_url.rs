@@ -122,8 +122,16 @@ mod tests {
             assert_eq!(url.address(), address);
             assert_eq!(url.to_string(), text);
             assert_eq!([url.kind(), VolumeKind::of(text)], [kind; 2], "{text}");
-            assert_eq!(url.lun().is_some(), kind.has_lun_server(), "{text}");
-            assert_eq!(url.session().is_some(), kind.has_account(), "{text}");
+            assert_eq!(
+                address.clone().into_lun().is_some(),
+                kind.has_lun_server(),
+                "{text}"
+            );
+            assert_eq!(
+                address.into_session().is_some(),
+                kind.has_account(),
+                "{text}"
+            );
         }
     }
 
@@ -138,7 +146,10 @@ mod tests {
             let url: VolumeUrl = text.parse().unwrap();
             let (path, id) = (path.into(), id.map(str::to_owned));
             assert_eq!(url, VolumeUrl::Device(DeviceUrl { path, id }));
-            assert!(url.is_brokered() && url.is_served(), "{text}");
+            assert!(
+                url.kind().needs_broker() && url.kind().is_served(),
+                "{text}"
+            );
         }
     }
 }
