@@ -2,6 +2,7 @@
 
 pub mod alert;
 pub mod cpu_report;
+pub mod divergence;
 pub mod links;
 pub mod membership;
 pub mod recovery;

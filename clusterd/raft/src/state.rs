@@ -171,6 +171,9 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     {
         let mut batches = entries.ready_chunks(APPLY_BATCH);
         while let Some(batch) = batches.next().await {
+            let is_skipped = host_util::failpoint::reach("raft.skip_entries")
+                .await
+                .is_err();
             let mut commands = Vec::with_capacity(batch.len());
             let mut answers = Vec::new();
             for item in batch {
@@ -182,6 +185,8 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                     EntryPayload::Membership(membership) => {
                         self.membership = StoredMembership::new(Some(entry.log_id), membership);
                     }
+                    // Lets a test make this node's state diverge.
+                    EntryPayload::Normal(_) if is_skipped => {}
                     EntryPayload::Normal(bytes) => {
                         // The leader could read this command, so a failure means that this node is older. It must stop,
                         // because skipping the entry would make its state diverge.

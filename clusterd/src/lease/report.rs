@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cluster_model::access::Sha256;
 use cluster_model::ceph::hosts::HostIdentity;
+use cluster_model::cluster::divergence::{self, StateDigest};
 use cluster_model::cluster::links::{self, LinkReport};
 use cluster_model::replicated::level::HEARTBEAT_FAULTS;
 use cluster_model::scheduling::demand::Average;
@@ -97,6 +98,9 @@ pub struct NodeReport {
     pub host: Arc<HostIdentity>,
     /// All of the host's memory; `None` in the reports of older releases.
     pub memory_total_mib: Option<u64>,
+    /// The latest hash of the node's state; `None` before the first, and in the reports of older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_digest: Option<raft::DigestAt>,
 }
 
 impl NodeReport {
@@ -172,6 +176,14 @@ pub fn observed(state: &ClusterState, reports: &Reports) -> Observed {
         load.expiring_certificates
             .clone_from(&reports[node].expiring_certificates);
     }
+    let digests = reports.iter().filter_map(|(node, report)| {
+        report.state_digest.map(|it| StateDigest {
+            node: *node,
+            index: LogIndex(it.index),
+            digest: it.digest,
+        })
+    });
+    divergence::add_failures(state, &mut observed, &Vec::from_iter(digests));
     // The last report of a node that has just returned shows the links that failed before its isolation.
     let newest_ns = reports.values().map(|it| it.received_ns).max().unwrap_or(0);
     let age_ns_max = two_heartbeats_ms(state.settings.heartbeat_ms) * 2_000_000;
@@ -316,6 +328,7 @@ impl Reporter {
             expiring_certificates: BTreeMap::new(),
             host: Arc::default(),
             memory_total_mib: None,
+            state_digest: None,
         }
     }
 

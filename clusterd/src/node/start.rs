@@ -336,6 +336,7 @@ impl NodeHandle {
         self.spawn(crate::host::names::refresh(names_seen));
         self.spawn(controllers::ceph_reports::run(member.clone()));
         let own_faults = self.faults().clone();
+        let digest = log.raft.digest();
         let memory_total_mib = crate::config::host_memory_mib();
         self.spawn(thread::run(heartbeat::renew(renewal, move || {
             let seen = crate::lease::report::Seen {
@@ -353,6 +354,7 @@ impl NodeHandle {
             report.echoes = echoes.borrow().clone();
             report.host = names.borrow().clone();
             report.memory_total_mib = memory_total_mib;
+            report.state_digest = Some(*digest.borrow()).filter(|it| it.index > 0);
             report.processes = reported.host.processes();
             report.failing_parts = faults::by_subject(own_faults.failing_parts());
             let expiring = own_faults.expiring_certificates(reported.host.clock.wall_ms());

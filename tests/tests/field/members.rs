@@ -1,5 +1,7 @@
 //! Membership: nodes that join, leave, change their address or fail.
 
+mod divergence;
+
 use std::io::Write;
 use std::time::Duration;
 
