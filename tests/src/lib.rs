@@ -11,6 +11,7 @@ pub mod cutover;
 pub mod figures;
 pub mod full_lun;
 mod guest_files;
+pub mod invariants;
 pub mod knfsd;
 pub mod lab;
 pub mod lifecycle;

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod export;
 mod faults;
 mod guest;
+mod invariants;
 mod model;
 mod network;
 mod pool;
@@ -92,7 +93,7 @@ pub struct Options {
     /// Test the programs in this directory.
     #[arg(long, env = "BATON_PROGRAMS", value_name = "DIR")]
     programs: PathBuf,
-    /// Leave out these actions, or the check `snapshot-files`.
+    /// Leave out these actions, or the checks `snapshot-files` and `provocations`.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     skip: Vec<String>,
     /// Treat a command or a wait as stuck after this many seconds.
@@ -110,7 +111,9 @@ pub fn run(options: &Options) -> anyhow::Result<String> {
         return tokio::runtime::Runtime::new()?.block_on(run);
     }
     let deck = Deck::new(options)?;
-    let names: Vec<&str> = actions::names().chain([checks::SNAPSHOT_FILES]).collect();
+    let names: Vec<&str> = actions::names()
+        .chain([checks::SNAPSHOT_FILES, invariants::PROVOCATIONS])
+        .collect();
     for name in &options.skip {
         ensure!(
             names.contains(&name.as_str()),
@@ -242,18 +245,27 @@ fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Resul
                 World::nightly_backup,
             )?,
             None if world.skipped.contains(action.name) => continue,
-            None => step(
-                world,
-                options,
-                format!("step {number}: {}", action.name),
-                action.perform,
-            )?,
+            None => {
+                world.watch.take_if(|_| action.is_disaster());
+                let title = format!("step {number}: {}", action.name);
+                step(world, options, title, action.perform)?;
+            }
         }
         performed += 1;
     }
     step(world, options, "final check".into(), |world| {
         world.check_everything(&initial_files)
     })?;
+    let is_whole_run = options.only.is_empty() && options.backups.is_none();
+    if is_whole_run && world.watch.is_some() && !world.skipped.contains(invariants::PROVOCATIONS) {
+        world
+            .cluster
+            .client
+            .log
+            .get_mut()
+            .push(invariants::PROVOCATIONS.into());
+        world.provoke()?;
+    }
     Ok(performed)
 }
 
@@ -271,7 +283,9 @@ fn step(
     if !options.verbose {
         eprintln!("{title}");
     }
-    let result = perform(world).and_then(|()| world.check_step());
+    let result = perform(world)
+        .and_then(|()| world.check_step())
+        .and_then(|()| world.check_recoverable(first_line));
     if options.verbose {
         let lines = world.cluster.client.log.borrow()[first_line..].join("\n");
         eprintln!(

@@ -35,6 +35,16 @@ pub struct Action {
     pub perform: fn(&mut World) -> anyhow::Result<()>,
 }
 
+impl Action {
+    /// Whether more than requests can lose data during it: a disaster, a full volume, a wrong clock or another cluster.
+    pub fn is_disaster(&self) -> bool {
+        let others = "restore-cluster fill-volume damage-backup step-clock schedule use-peer move stall-move duplicate \
+            lose-peer unpair restore-state lose-quorum";
+        others.split(' ').any(|it| it == self.name)
+            || RECOVERY.iter().any(|it| it.name == self.name)
+    }
+}
+
 const fn action(
     name: &'static str,
     copies: usize,

@@ -84,6 +84,26 @@ impl Client {
         }
     }
 
+    /// Uses another server, such as a node's socket.
+    pub fn with_server(mut self, server: &str) -> Client {
+        self.variables.push(("CLUSTERCTL_SERVER", server.into()));
+        self
+    }
+
+    /// A client of the same cluster that has another access token.
+    pub fn with_token(&self, token: &str) -> Client {
+        let mut client = Client::new(&self.programs, &self.folder);
+        client.variables.clone_from(&self.variables);
+        client.variables.push(("CLUSTERCTL_TOKEN", token.into()));
+        client.patience = self.patience;
+        client
+    }
+
+    /// The working directory of commands.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     /// Prepares a command of one of the build's programs.
     pub(super) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.programs.join(program));

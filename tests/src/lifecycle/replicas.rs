@@ -16,6 +16,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt, SeedableRng};
 
 use crate::cluster::{Setup, TestCluster};
+use crate::invariants::recoverable::Watch;
 use crate::pair::Pair;
 use crate::pair::replicas::{Disks, Export, are_equal};
 
@@ -95,6 +96,7 @@ pub(super) async fn play(seed: u64, steps: usize) -> anyhow::Result<String> {
     let mut counts: BTreeMap<Action, usize> = BTreeMap::new();
     let outcome = async {
         run.begin().await?;
+        let mut watches = run.watches().await?;
         for step in 1..=steps {
             let action = WEIGHTS.choose_weighted(&mut run.random, |it| it.1)?.0;
             *counts.entry(action).or_default() += 1;
@@ -105,7 +107,17 @@ pub(super) async fn play(seed: u64, steps: usize) -> anyhow::Result<String> {
                 if matches!(action, Action::Write | Action::Discard) {
                     return Ok(());
                 }
-                run.check_points().await
+                run.check_points().await?;
+                // A change of roles ends one site's series of points.
+                if matches!(action, Action::Switch | Action::FailOver) {
+                    watches = run.watches().await?;
+                }
+                for watch in &mut watches {
+                    // These steps delete the snapshots and clones that they create, and nothing older.
+                    watch.compare().await?;
+                    watch.verdict()?;
+                }
+                Ok(())
             };
             done.await
                 .with_context(|| format!("step {step} ({action:?}) of seed {seed}"))?;
@@ -123,6 +135,15 @@ pub(super) async fn play(seed: u64, steps: usize) -> anyhow::Result<String> {
 impl Run {
     fn site(&self) -> &TestCluster {
         &self.pair.0[self.primary]
+    }
+
+    /// Starts to follow what each site can recover.
+    async fn watches(&self) -> anyhow::Result<Vec<Watch>> {
+        let mut watches = Vec::new();
+        for site in &self.pair.0 {
+            watches.push(Watch::start(&site.local.nodes[0].folder.join("clusterd.sock")).await?);
+        }
+        Ok(watches)
     }
 
     fn present(&self) -> Disks {

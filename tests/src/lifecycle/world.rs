@@ -18,6 +18,7 @@ use super::servers::{POOL_VOLUME, SHARE_VOLUME, Servers};
 use super::sites::Sites;
 use super::stored_file::StoredFile;
 use super::{guest, network};
+use crate::invariants::recoverable::Watch;
 
 /// A directory that all nodes reach.
 pub const SHARED_VOLUME: &str = "shared";
@@ -140,6 +141,8 @@ pub struct World {
     pub cluster: Cluster,
     pub model: Model,
     pub sites: Sites,
+    /// What the cluster could recover after the last step.
+    pub watch: Option<Watch>,
     pub random: StdRng,
     pub features: Features,
     /// The names of actions and checks to leave out.
@@ -178,6 +181,7 @@ impl World {
             cluster,
             model: Model::default(),
             sites: Sites::default(),
+            watch: None,
             random: StdRng::seed_from_u64(0),
             features,
             skipped: BTreeSet::new(),

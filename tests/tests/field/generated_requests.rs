@@ -1,7 +1,8 @@
 //! Sends generated requests to every gRPC call and REST route, under every role, with and without tags.
 //!
 //! No answer may name a VM outside the caller's scope, no error, event, log or backup may hold a secret, every request must be
-//! answered, and the daemons' memory must stay bounded. `BATON_REQUEST_SEED` selects other requests.
+//! answered, and the daemons' memory must stay bounded. The two rules of [`tests::invariants`] must hold too.
+//! `BATON_REQUEST_SEED` selects other requests.
 
 mod grpc;
 mod pasted_secrets;
@@ -22,7 +23,11 @@ use proto::token::AccessToken;
 use serde_json::json;
 use tests::bad_input::change;
 use tests::cluster::{Setup, TestCluster};
+use tests::invariants::recoverable::Watch;
+use tests::invariants::{self, Request, privacy};
+use tests::lifecycle::client::Client;
 use tests::measure::peak_mib;
+use tokio::sync::Mutex;
 
 use self::values::{
     HIDDEN_FILE, HIDDEN_MAC, HIDDEN_USER_DATA, HIDDEN_VMS, Objects, SECRET, USER_DATA, Values,
@@ -47,6 +52,29 @@ struct Exchange {
     is_error: bool,
 }
 
+/// Sends requests. Those that can change something take turns, so that each loss has one suspect.
+struct Sender(Mutex<Watch>);
+
+impl Sender {
+    /// Awaits `sent`, which returns the answer and whether it was a success. `change` is `None` for a query.
+    async fn send<T>(
+        &self,
+        change: Option<Request>,
+        sent: impl Future<Output = anyhow::Result<(T, bool)>>,
+    ) -> anyhow::Result<T> {
+        let Some(change) = change else {
+            return Ok(sent.await?.0);
+        };
+        let mut watch = self.0.lock().await;
+        let (answer, has_succeeded) = sent.await?;
+        if has_succeeded {
+            watch.allow(&change);
+            watch.compare().await?;
+        }
+        Ok(answer)
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_requests_reveal_nothing() -> anyhow::Result<()> {
     run(1, 1).await
@@ -67,16 +95,25 @@ async fn run(default_seed: u64, rounds: u64) -> anyhow::Result<()> {
 }
 
 async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
-    let programs = mock_guestfish()?;
-    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH")?);
+    let mock = mock_guestfish()?;
+    let path = format!("{}:{}", mock.path().display(), std::env::var("PATH")?);
     let cluster = TestCluster::start(Setup {
         memory_mib: 512,
+        trash: true,
         environment: [("PATH".into(), path)].into(),
         ..Setup::nodes(2)
     })
     .await?;
     let objects = populate(&cluster).await?;
     let callers = callers(&cluster).await?;
+    let socket = cluster.local.nodes[0].folder.join("clusterd.sock");
+    let programs = clusterctl::local::program("clusterctl")?.with_file_name("");
+    let admin = Client::new(&programs, &objects.folder).with_server(&socket.to_string_lossy());
+    let leaks = privacy::plant_and_search(&admin, "vol-a");
+    let mut watch = Watch::start(&socket).await?;
+    watch.repeat_carelessly(&admin, "vol-a").await?;
+    admin.run("cluster set trash_retention_s=3d")?;
+    let sender = Sender(Mutex::new(watch));
     let (grpc, rest) = (
         grpc::Client::new(&cluster)?,
         rest::Client::new(&cluster).await?,
@@ -90,8 +127,8 @@ async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
         let mut values = Values::new(seed, number, &objects);
         let mut successes = 0;
         for _ in 0..rounds {
-            let mut exchanges = grpc.call_everything(caller, &mut values).await?;
-            exchanges.extend(rest.call_everything(caller, &mut values).await?);
+            let mut exchanges = grpc.call_everything(&sender, caller, &mut values).await?;
+            exchanges.extend(rest.call_everything(&sender, caller, &mut values).await?);
             for exchange in &exchanges {
                 check(caller, exchange, &secrets).with_context(|| {
                     let Exchange {
@@ -112,8 +149,14 @@ async fn send_and_check(seed: u64, rounds: u64) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     // Callers who can change the tags and names of hidden VMs come last.
-    tokio::try_join!(send_all(0), send_all(1), send_all(2), send_all(3))?;
-    tokio::try_join!(send_all(4), send_all(5))?;
+    let answers = async {
+        tokio::try_join!(send_all(0), send_all(1), send_all(2), send_all(3))?;
+        tokio::try_join!(send_all(4), send_all(5)).map(drop)
+    };
+    let answers = answers.await;
+    let mut watch = sender.0.lock().await;
+    watch.compare().await?;
+    invariants::all([leaks, watch.verdict(), answers])?;
 
     for (before, after) in before.into_iter().zip(peaks_mib(&cluster)?) {
         ensure!(
@@ -198,11 +241,15 @@ fn check(caller: &Caller, exchange: &Exchange, secrets: &[String]) -> anyhow::Re
         !exchange.is_error || !(has(USER_DATA) || has(HIDDEN_USER_DATA)),
         "the error holds user data"
     );
+    if caller.is_limited || caller.role == Role::Viewer {
+        let leak = privacy::leak(&exchange.answer);
+        ensure!(leak.is_none(), "the answer holds {leak:?} of another team");
+    }
+    ensure!(
+        caller.role > Role::Viewer || !has(USER_DATA),
+        "a viewer reads user data"
+    );
     if caller.is_limited {
-        ensure!(
-            !has(HIDDEN_USER_DATA),
-            "the answer holds another VM's user data"
-        );
         for vm in HIDDEN_VMS {
             ensure!(
                 !has(vm) || exchange.request.contains(vm),

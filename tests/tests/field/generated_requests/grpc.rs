@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use bytes::{Buf, BufMut, Bytes};
-use cluster_model::Call;
+use cluster_model::{Call, Role};
 use host_util::testing::PATIENCE;
 use prost::Message;
 use prost_reflect::{
@@ -10,12 +10,13 @@ use prost_reflect::{
     MethodDescriptor, Value,
 };
 use tests::cluster::TestCluster;
+use tests::invariants;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::values::Values;
-use super::{Caller, Exchange};
+use super::{Caller, Exchange, Sender};
 
 /// Larger requests are cut down to this, so that they reach the pipeline and not only the transport's limit.
 const REQUEST_BYTES_MAX: usize = 3 << 20;
@@ -42,17 +43,30 @@ impl Client {
 
     pub(super) async fn call_everything(
         &self,
+        sender: &Sender,
         caller: &Caller,
         values: &mut Values<'_>,
     ) -> anyhow::Result<Vec<Exchange>> {
         let mut exchanges = Vec::new();
         for (call, method) in &self.methods {
             values.begin(call.as_str());
-            let request = message(&method.input(), values)?.encode_to_vec();
+            let request = message(&method.input(), values)?;
+            let change = (call.role() > Role::Viewer && caller.role >= call.role()).then(|| {
+                let mut change = invariants::Request::call(call.as_str());
+                describe(&request, &mut change);
+                change
+            });
+            let request = request.encode_to_vec();
             let text = String::from_utf8_lossy(&request).into_owned();
-            let answer = tokio::time::timeout(PATIENCE, self.send(caller, method, request)).await;
-            let answer =
-                answer.with_context(|| format!("{call} was not answered: {text:.2000}"))?;
+            let sent = async {
+                let answer =
+                    tokio::time::timeout(PATIENCE, self.send(caller, method, request)).await;
+                let answer =
+                    answer.with_context(|| format!("{call} was not answered: {text:.2000}"))?;
+                let has_succeeded = answer.is_ok();
+                anyhow::Ok((answer, has_succeeded))
+            };
+            let answer = sender.send(change, sent).await?;
             // The role is checked before any value. The refusal of a stream can overtake its message.
             // A request beyond the transport's limit is refused without being decoded.
             let is_undecoded = answer
@@ -128,6 +142,30 @@ fn message(
         }
     }
     Ok(message)
+}
+
+/// Adds the names and values of the fields that are set.
+fn describe(message: &DynamicMessage, request: &mut invariants::Request) {
+    for (field, value) in message
+        .fields()
+        .filter(|(_, it)| it.as_bool() != Some(false))
+    {
+        request.add(field.name());
+        // A generated list repeats one element.
+        match (
+            value.as_list().and_then(<[Value]>::first).unwrap_or(value),
+            field.kind(),
+        ) {
+            (Value::String(text), _) => request.add(text),
+            (Value::Message(nested), _) => describe(nested, request),
+            (Value::EnumNumber(number), Kind::Enum(known)) => {
+                if let Some(variant) = known.get_value(*number) {
+                    request.add(&variant.name().to_lowercase());
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 fn field_value(field: &FieldDescriptor, values: &mut Values<'_>) -> anyhow::Result<Value> {

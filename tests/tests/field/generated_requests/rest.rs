@@ -6,9 +6,10 @@ use proto::admin::CaShowRequest;
 use reqwest::{Method, Url};
 use serde_json::{Map, Value, json};
 use tests::cluster::TestCluster;
+use tests::invariants::Request;
 
 use super::values::Values;
-use super::{Caller, Exchange};
+use super::{Caller, Exchange, Sender};
 
 /// The longest value in a URL, in characters.
 const PARAMETER_MAX: usize = 2_000;
@@ -55,6 +56,7 @@ impl Client {
 
     pub(super) async fn call_everything(
         &self,
+        sender: &Sender,
         caller: &Caller,
         values: &mut Values<'_>,
     ) -> anyhow::Result<Vec<Exchange>> {
@@ -66,7 +68,12 @@ impl Client {
             {
                 let method: Method = method.to_uppercase().parse()?;
                 let sent = self
-                    .send(caller, (method.clone(), path.as_str(), operation), values)
+                    .send(
+                        sender,
+                        caller,
+                        (method.clone(), path.as_str(), operation),
+                        values,
+                    )
                     .await;
                 exchanges.push(sent.with_context(|| format!("{method} {path}"))?);
             }
@@ -77,6 +84,7 @@ impl Client {
 
     async fn send(
         &self,
+        sender: &Sender,
         caller: &Caller,
         (method, path, operation): (Method, &str, &Value),
         values: &mut Values<'_>,
@@ -86,11 +94,22 @@ impl Client {
             .context("no operation ID")?;
         values.begin(call);
         let url = self.url(path, operation, values);
+        let mut change = Request::call(call);
+        for (name, value) in url.query_pairs().filter(|(_, value)| value != "false") {
+            change.add(&name);
+            change.add(&value);
+        }
+        url.path()
+            .split('/')
+            .for_each(|segment| change.add(segment));
+        let is_change = method != Method::GET;
         let request = self.http.request(method, url.clone());
         let content = members(&operation["requestBody"]["content"]).next();
         let (request, body) = match content {
             Some((kind, content)) => {
-                let body = self.generate("", &content["schema"], values).to_string();
+                let body = self.generate("", &content["schema"], values);
+                change.add_json(&body);
+                let body = body.to_string();
                 (
                     request
                         .header("content-type", kind.as_str())
@@ -106,7 +125,12 @@ impl Client {
             answer: String::new(),
             is_error: true,
         };
-        let response = match request.bearer_auth(caller.token.line()).send().await {
+        let sent = async {
+            let response = request.bearer_auth(caller.token.line()).send().await;
+            let has_succeeded = response.as_ref().is_ok_and(|it| it.status().is_success());
+            anyhow::Ok((response, has_succeeded))
+        };
+        let response = match sender.send(is_change.then_some(change), sent).await? {
             Err(error) if !error.is_timeout() && body.len() > BUFFERED_BYTES_MAX => {
                 return Ok(exchange);
             }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub const HIDDEN_VMS: [&str; 2] = ["payroll-app", "payroll-db"];
 pub const HIDDEN_FILE: &str = "ledger.raw";
 pub const HIDDEN_MAC: &str = "52:54:00:77:00:01";
-pub const HIDDEN_USER_DATA: &str = "planted-in-the-other-user-data";
+pub const HIDDEN_USER_DATA: &str = tests::invariants::privacy::USER_DATA;
 pub const USER_DATA: &str = "planted-in-own-user-data";
 /// Every password, key and token.
 pub const SECRET: &str = "Planted-Secret-4f9a1c77e2";
