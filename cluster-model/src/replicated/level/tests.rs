@@ -149,7 +149,7 @@ fn features_are_refused_below_their_level() {
 
 #[test]
 fn frozen_levels_gain_no_field_or_variant() {
-    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463, 471, 0];
+    const COUNTS: [usize; GOLDEN.len()] = [360, 177, 463, 471, 229];
     let listed = [
         cluster::listed(),
         commands::listed(),

@@ -115,7 +115,7 @@ impl Session {
     /// Runs lines that need not be in a fixture.
     pub async fn run_text(&mut self, release: &Release, script: &str) -> anyhow::Result<()> {
         let fixture = release.0.display().to_string();
-        let breaks = if self.programs.0 == Programs::current()?.0 {
+        let breaks = if self.is_this_build {
             Breaks::of(release)?
         } else {
             Breaks::default()
@@ -211,9 +211,6 @@ impl Session {
         let (mut words, distant) = (words.to_vec(), crate::backups::distant_time());
         if let Some(flag) = words.iter().position(|it| *it == "--at") {
             words[flag + 1] = &distant;
-        }
-        if self.is_this_build && implies_test_guest(&words) {
-            words.push("--self-check");
         }
         let response = self.execute("clusterctl", &words).await?;
         ensure!(
@@ -388,10 +385,4 @@ async fn a_changed_disk_is_detected() -> anyhow::Result<()> {
         assert_eq!(result.is_ok(), is_same);
     }
     Ok(())
-}
-
-/// Whether a line relies on the default guest of releases up to 0.3.0. Its upgrade step is to add `--self-check`.
-fn implies_test_guest(words: &[&str]) -> bool {
-    let guests = ["--self-check", "--kernel", "--firmware", "--os", "--image"];
-    matches!(words, ["vm", "create", _, ..]) && !words.iter().any(|word| guests.contains(word))
 }
