@@ -87,7 +87,9 @@ impl MailService {
         {
             stored.port = 0;
         }
-        let written = (request.mail).or(request.password.as_ref().map(|_| MailSettings::default()));
+        // A request with only the secret changes that, and does not remove the settings.
+        let unchanged = request.password.is_some().then(MailSettings::default);
+        let written = request.mail.or(unchanged);
         let mail = written.map(|it| parse(&update.apply(it, stored)?));
         let mut mail = mail.transpose()?;
         // Nothing is sealed for a command that the cluster's level refuses.

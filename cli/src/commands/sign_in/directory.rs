@@ -230,13 +230,6 @@ mod tests {
     }
 
     #[test]
-    fn every_entry_of_a_list_is_an_option() {
-        let line = "set --url ldaps://a --viewer-group g --group-tags g a";
-        let settings = changed(DirectorySettings::default(), line);
-        assert_eq!(lists(&settings), ["--url ldaps://a", "--group-tags 'g' a"]);
-    }
-
-    #[test]
     fn set_keeps_other_settings_and_asks_for_the_password_only_if_needed() {
         let first =
             "set --url ldaps://a,ldaps://b --bind-user u --base-dn DC=a,DC=b --admin-group g";

@@ -124,11 +124,6 @@ pub fn between(before: &VmSpec, after: &VmSpec) -> Vec<Change> {
         .collect()
 }
 
-/// Lists the changes that a request made to a VM.
-pub fn of(before: &VmView, after: &VmView) -> Vec<Change> {
-    as_of(before, after, after)
-}
-
 /// The changes of a request that returned `after`, with their status in `latest`. Other changes in `latest` are not the request's.
 pub fn as_of(before: &VmView, after: &VmView, latest: &VmView) -> Vec<Change> {
     let now = latest.spec.as_ref().map(fields).unwrap_or_default();

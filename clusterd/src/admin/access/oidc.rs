@@ -144,10 +144,9 @@ impl AccountsService {
             providers::check_repeated(&self.node, entered, stored).await?;
             return Ok(providers::view(&state));
         }
-        let written = (request.oidc).or(request
-            .client_secret
-            .as_ref()
-            .map(|_| OidcSettings::default()));
+        // A request with only the secret changes that, and does not remove the settings.
+        let unchanged = request.client_secret.is_some().then(OidcSettings::default);
+        let written = request.oidc.or(unchanged);
         let provider = written.map(|it| parse(&update.apply(it, providers::view(&state).oidc)?));
         let mut provider = provider.transpose()?;
         // Sealing stores a key, which a refused request must not leave behind.

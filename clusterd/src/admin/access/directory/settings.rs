@@ -48,10 +48,12 @@ impl AccountsService {
             providers::check_repeated(&self.node, request.bind_password.as_deref(), stored).await?;
             return Ok(providers::view(&state));
         }
-        let written = (request.directory).or(request
+        // A request with only the secret changes that, and does not remove the settings.
+        let unchanged = request
             .bind_password
-            .as_ref()
-            .map(|_| DirectorySettings::default()));
+            .is_some()
+            .then(DirectorySettings::default);
+        let written = request.directory.or(unchanged);
         let directory =
             written.map(|it| parse(&update.apply(it, providers::view(&state).directory)?));
         let mut directory = directory.transpose()?;
