@@ -16,7 +16,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::lun::wire::Failure;
 use storage_disk::relay::{self, Ticket};
 use storage_disk::store::{Store, VolumeError, VolumeRef};
-use storage_disk::volume::{LunUrl, VolumeAddress, VolumeUrl};
+use storage_disk::volume::{LunUrl, VolumeAddress};
 use user_text::escape;
 
 pub use self::credentials::CredentialFiles;

@@ -10,6 +10,7 @@ pub const QUICK: Suite = Suite {
     tier: Tier::Quick,
     tests: &[
         "*",
+        "!clusterd/raft/src::disk::power_failures",
         "!clusterd/tests",
         "!storage-broker/lun/tests/layout::files::requests_match_a_model_on_block_devices",
         "!storage-broker/rbd/tests",
