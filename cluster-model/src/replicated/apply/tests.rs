@@ -208,9 +208,13 @@ fn unfenced_vm_is_held_after_node_loss() {
         if held {
             assert!(matches!(
                 world.refused(start.clone()),
-                Rejection::Held { .. }
+                Rejection::Held { .. } | Rejection::NoFence { .. }
             ));
-            world.desire(vm, Desired::Running);
+            if fence == FenceClass::None {
+                world.register(NodeId(1), crate::ids::Incarnation(2), 1_024);
+            } else {
+                world.desire(vm, Desired::Running);
+            }
         }
         world.done(start);
         assert!(world.vm(vm).ownership.settle);

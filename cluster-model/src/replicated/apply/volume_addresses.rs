@@ -192,6 +192,8 @@ mod tests {
             },
             |world| world.register(LOST, Incarnation(2), 1_024),
             |world| {
+                // From level 6, a removal waits for the confirmation if the storage has no fence.
+                world.state.level = 5;
                 world.done(Command::RemoveNode { node: LOST });
             },
         ];

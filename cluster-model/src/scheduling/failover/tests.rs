@@ -82,7 +82,7 @@ fn vm_waits_for_capacity_with_one_note() {
 }
 
 #[test]
-fn unfenced_vm_needs_a_manual_start() {
+fn unfenced_vm_waits_for_the_confirmation() {
     let mut world = World::with_fence(2, 1_024, FenceClass::None);
     let vm = world.running("a", 64, NodeId(1));
     world.lose(NodeId(1));
@@ -92,7 +92,11 @@ fn unfenced_vm_needs_a_manual_start() {
     for part in ["a is on a volume of fence class none", "confirm-off n1"] {
         assert!(words.contains(part), "{words:?}");
     }
-    world.desire(vm, Desired::Running);
+    world.done(Command::HostOff {
+        node: NodeId(1),
+        incarnation: crate::ids::Incarnation(1),
+        says: String::new(),
+    });
     assert_eq!(
         starts(&plan(&world.state, &observed)),
         vec![(vm, NodeId(2))]

@@ -261,6 +261,8 @@ fn removing_a_lost_host_does_not_prove_that_it_is_off() {
     world.lose(node);
     world.desire(vm, Desired::Stopped);
     world.state.voters.remove(&node);
+    // From level 6, the removal waits for the confirmation.
+    world.state.level = 5;
     world.done(Command::RemoveNode { node });
     grow(&mut world, vm, 2 << 20);
     grow(&mut world, vm, 3 << 20);
