@@ -17,6 +17,8 @@ pub(super) enum OpenError {
     Expansion { path: PathBuf, limit_gib: u64 },
     #[error("{} {why}; extract the disk, and import that file", path.display())]
     Zip { path: PathBuf, why: String },
+    #[error("{} lacks the changes in the snapshot {snapshot:?} beside it; merge the VM's snapshots or checkpoints, or move that file away if the VM does not use it", path.display())]
+    Outdated { path: PathBuf, snapshot: String },
     #[error("the temporary directory {} is full; free some space, or set TMPDIR to a directory with room for the disk's data", std::env::temp_dir().display())]
     ScratchFull,
     #[error("cannot use the temporary directory {}: {}; set TMPDIR to another directory", std::env::temp_dir().display(), .0)]
@@ -69,6 +71,7 @@ impl OpenError {
         | OpenError::Decompress { path, .. }
         | OpenError::Expansion { path, .. }
         | OpenError::Zip { path, .. }
+        | OpenError::Outdated { path, .. }
         | OpenError::NoQemuImg { path, .. }
         | OpenError::Convert { path, .. }) = &mut self
         else {

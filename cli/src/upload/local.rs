@@ -43,6 +43,7 @@ pub struct Inspection {
 
 /// Checks an image without copying it. Only the start of a compressed file is checked.
 pub fn inspect(path: &Path, declared: Option<ImageFormat>) -> Result<Inspection, CliError> {
+    check_current(path)?;
     let format = match compressed(path, declared)? {
         None => {
             let layout = Layout::of(path, declared).map_err(OpenError::from)?;
@@ -120,29 +121,33 @@ impl LocalImage {
         bytes.next_multiple_of(SECTOR_BYTES)
     }
 
+    /// Refuses a disk that ends before its partition table says. A backup is not checked, because its guest wrote that table.
+    pub(crate) fn check_length(&self) -> Result<(), CliError> {
+        match signature::partitioned_bytes(&self.image.head()) {
+            Some(needed) if needed > self.disk_bytes() => Err(CliError::Local(format!(
+                "{} is truncated: its partition table describes a disk of {needed} bytes, but it has {}; copy it again, or if no data is missing, extend a copy with `qemu-img resize`",
+                self.name.display(),
+                self.disk_bytes()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Signs that a valid disk image is not the one that the user wants.
     pub(crate) fn warnings(&self, is_boot_disk: bool) -> Vec<String> {
-        let doubt = match signature::partitioned_bytes(&self.image.head()) {
-            None if is_boot_disk => {
-                Some("has no boot record or partition table, so a VM cannot boot from it".into())
-            }
-            Some(needed) if needed > self.disk_bytes() => Some(format!(
-                "may be truncated: its partition table describes a disk of {}, but it has {}",
-                output::bytes(needed),
-                output::bytes(self.disk_bytes())
-            )),
-            _ => None,
-        };
-        let stale = snapshot_beside(&self.name).map(|snapshot| {
-            format!("may lack recent changes, because the snapshot {snapshot:?} is beside it; merge the VM's snapshots or checkpoints, and import it again")
-        });
-        let all = doubt.into_iter().chain(stale);
-        all.map(|it: String| format!("{} {it}", self.name.display()))
-            .collect()
+        let mut warnings = Vec::new();
+        if is_boot_disk && signature::partitioned_bytes(&self.image.head()).is_none() {
+            warnings.push(format!(
+                "{} has no boot record or partition table, so a VM cannot boot from it",
+                self.name.display()
+            ));
+        }
+        warnings
     }
 }
 
 fn open_image(path: &Path, declared: Option<ImageFormat>) -> Result<DiskImage, OpenError> {
+    check_current(path)?;
     if declared.is_none() && is_flat_extent(path) {
         let defect = Defect::Unsupported {
             what: "one extent of a split VMDK",
@@ -225,19 +230,34 @@ fn open_stream(
     Ok((format, io::Cursor::new(head).chain(contents)))
 }
 
+/// Refuses the base of a snapshot, which lacks everything that the guest has written since.
+fn check_current(path: &Path) -> Result<(), OpenError> {
+    match snapshot_beside(path) {
+        Some(snapshot) => Err(OpenError::Outdated {
+            path: path.to_owned(),
+            snapshot,
+        }),
+        None => Ok(()),
+    }
+}
+
 /// Finds a file that is named as Hyper-V or VMware names a snapshot of the disk: `NAME_GUID.avhdx` or `NAME-000001.vmdk`.
 fn snapshot_beside(path: &Path) -> Option<String> {
     const GUID_CHARACTERS: usize = 36;
     let path = path.canonicalize().ok()?;
     let stem = path.file_stem()?.to_str()?.trim_end_matches("-flat");
+    // A file of another format was converted, perhaps from the snapshot.
+    let extension = path.extension()?.to_str()?.to_ascii_lowercase();
     let is_snapshot = |name: &String| match name
         .strip_prefix(stem)
         .and_then(|rest| rest.split_once('.'))
     {
-        Some((id, "avhdx" | "avhd")) => id
+        Some((id, "avhdx" | "avhd")) if extension.starts_with("vhd") => id
             .strip_prefix('_')
             .is_some_and(|it| it.len() == GUID_CHARACTERS),
-        Some((id, "vmdk")) => id.strip_prefix("-000").is_some_and(|it| it.len() == 3),
+        Some((id, "vmdk")) if extension == "vmdk" => {
+            id.strip_prefix("-000").is_some_and(|it| it.len() == 3)
+        }
         _ => false,
     };
     let entries = path.parent()?.read_dir().ok()?.flatten();

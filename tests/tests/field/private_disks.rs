@@ -116,3 +116,37 @@ async fn a_team_has_a_local_cd_only_through_its_own_vm() -> anyhow::Result<()> {
     ensure!(super::templates::image(&cluster, &newer).await? == cd);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incomplete_disk_file_is_refused() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let folder = tempfile::tempdir()?;
+    let (cut, base) = (
+        folder.path().join("cut.raw"),
+        folder.path().join("base-flat.vmdk"),
+    );
+    let mut disk = vec![0; MIB];
+    std::fs::write(&base, &disk)?;
+    std::fs::write(folder.path().join("base-000001.vmdk"), "")?;
+    // One Linux partition of 2 MiB.
+    (disk[450], disk[459], disk[510], disk[511]) = (0x83, 0x10, 0x55, 0xaa);
+    std::fs::write(&cut, &disk)?;
+    let create = format!("vm create db {PC} --image");
+    for (file, words) in [(&cut, "is truncated"), (&base, "base-000001.vmdk")] {
+        for command in [create.as_str(), "image import"] {
+            let line = format!("{command} {}", file.display());
+            cluster.refuses(&line, words).await?;
+        }
+    }
+
+    File::options().write(true).open(&cut)?.set_len(2 << 20)?;
+    cluster.does(&format!("{create} {}", cut.display())).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_does_not_take_a_volume_for_a_directory() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let backup = "vm backup db --to-dir vol-a";
+    cluster.refuses(backup, "vol-a is a volume").await
+}

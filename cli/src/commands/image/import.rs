@@ -155,6 +155,9 @@ impl Fetched {
         drop(self.download);
         let checked = local.is(expected.kind);
         checked.map_err(|why| CliError::Local(format!("{} {why}", self.shown.display())))?;
+        if expected.kind == ImageKind::Disk {
+            local.check_length()?;
+        }
         Ok(local)
     }
 }

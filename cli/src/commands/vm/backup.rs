@@ -48,7 +48,7 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     let (manifest, place) = match (&args.to, args.to_volume.clone()) {
         (Some(directory), _) => {
-            warn_if_volume(&mut connection, directory).await;
+            refuse_volume_name(&mut connection, directory).await?;
             if c.no_wait {
                 eprintln!(
                     "warning: --no-wait has no effect, because this command writes the files; use --to-volume"
@@ -103,9 +103,10 @@ pub async fn run(c: &Context, args: BackupArgs) -> Result<ExitCode, CliError> {
     c.print(&manifest, words)
 }
 
-async fn warn_if_volume(connection: &mut Connection, directory: &Path) {
+/// Refuses to create a directory that is named like a volume, which would leave the guest's data on the wrong host.
+async fn refuse_volume_name(connection: &mut Connection, directory: &Path) -> Result<(), CliError> {
     if directory.exists() {
-        return;
+        return Ok(());
     }
     let volumes = connection
         .api
@@ -114,10 +115,11 @@ async fn warn_if_volume(connection: &mut Connection, directory: &Path) {
     let mut volumes = volumes.into_iter().flat_map(|it| it.into_inner().volumes);
     if let Some(volume) = volumes.find(|it| directory == Path::new(&it.name)) {
         let name = volume.name;
-        eprintln!(
-            "warning: creating the local directory ./{name}; for the volume, use --to-volume {name}"
-        );
+        return Err(CliError::Local(format!(
+            "{name} is a volume; use --to-volume {name}, or --to-dir ./{name} for a local directory"
+        )));
     }
+    Ok(())
 }
 
 /// The backup has succeeded, so the loss of a node must not make this command fail.

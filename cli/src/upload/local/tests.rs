@@ -393,10 +393,7 @@ fn encrypted_images_and_deltas_are_refused() {
     scene.run("qemu-img create -q -f vmdk -b a.vmdk -F vmdk a-000001.vmdk; qemu-img create -q -f qed -b raw -F raw a.qed");
     scene.refuses("a-000001.vmdk", "consolidate");
     scene.refuses("a.qed", "based on another disk");
-    let warnings = LocalImage::open(&scene.path("a.vmdk"))
-        .unwrap()
-        .warnings(true);
-    assert!(warnings.concat().contains("a-000001.vmdk"), "{warnings:?}");
+    scene.refuses("a.vmdk", "a-000001.vmdk");
 
     scene.convert("a.avhdx", "vhdx");
     scene.patch("a.avhdx", |bytes| {
@@ -495,4 +492,26 @@ fn a_flat_extent_is_not_taken_for_a_disk() {
     let refusal = LocalImage::open(&extent).unwrap_err().to_string();
     assert!(refusal.contains("specify the descriptor"), "{refusal}");
     LocalImage::open_as(&extent, Some(ImageFormat::Raw)).unwrap();
+}
+
+#[test]
+fn only_the_base_of_a_snapshot_is_outdated() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let checkpoint = "a_01234567-89AB-CDEF-0123-456789ABCDEF.avhdx";
+    for name in [checkpoint, "a-000001.vmdk"] {
+        fs::write(path(name), []).unwrap();
+    }
+    for (name, is_outdated) in [
+        ("a.vhdx", true),
+        ("a.vmdk", true),
+        ("a-flat.vmdk", true),
+        ("a.raw", false),
+        ("b-flat.vmdk", false),
+    ] {
+        fs::write(path(name), [0; 4096]).unwrap();
+        let refusal = inspect(&path(name), None).err().map(|it| it.to_string());
+        let names_snapshot = refusal.is_some_and(|it| it.contains("lacks the changes"));
+        assert_eq!(names_snapshot, is_outdated, "{name}");
+    }
 }

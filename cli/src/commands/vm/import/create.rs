@@ -83,9 +83,11 @@ pub(super) async fn upload_cds(
 
 fn open(disk: &Disk, file: &Path) -> Result<LocalImage, CliError> {
     let local = LocalImage::open_as(file, disk.format)?;
-    Ok(match &disk.content {
+    let local = match &disk.content {
         // An OVF package may hold only the beginning of a disk.
         Content::Packed(packed) => local.grow_to(disk_files::rounded(packed.size_bytes)),
         Content::File(_) | Content::Empty { .. } => local,
-    })
+    };
+    local.check_length()?;
+    Ok(local)
 }
