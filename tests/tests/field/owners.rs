@@ -152,7 +152,12 @@ async fn the_scan_recovers_own_vms_and_those_of_a_lost_host() -> anyhow::Result<
         let take_over = "-y cluster recover --scan vol-a --from west";
         east.refuses(take_over, "west is reachable").await?;
         west.local.kill_node(0);
-        east.does(take_over).await?;
+        let owner = recorded_owner(&pair)?;
+        let another = format!("{take_over} --only other");
+        pair.0[0].refuses(&another, "found no VM other").await?;
+        ensure!(recorded_owner(&pair)? == owner, "db was taken over");
+        let [east, west] = &mut pair.0;
+        east.does(&format!("{take_over} --only db")).await?;
         east.does(CLAIM).await?;
         let token = east.vm("db").await?.token;
 

@@ -25,8 +25,8 @@ pub struct Args {
     /// The volume to scan.
     #[arg(long, value_name = "VOLUME")]
     scan: String,
-    /// First take over all VMs that this permanently lost cluster has on the volume. Give its name as
-    /// a remote, or its ID.
+    /// First take over the VMs that this permanently lost cluster has on the volume: all, or those in
+    /// --only. Give its name as a remote, or its ID.
     #[arg(long, value_name = "REMOTE")]
     from: Option<String>,
     /// Number of vCPUs of each VM. This and the other hardware options apply only to VMs without a
@@ -266,8 +266,12 @@ fn cd_advice(name: &str, vm: &VmDefinition) -> Option<String> {
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     if let Some(remote) = &args.from {
+        let vms = match args.only.as_slice() {
+            [] => "all VMs".to_owned(),
+            names => names.join(", "),
+        };
         let question = format!(
-            "Take over all VMs of {remote} on {}? Make sure that its hosts are off.",
+            "Take over {vms} of {remote} on {}? Make sure that its hosts are off.",
             args.scan
         );
         if !output::confirm(c.yes, &question)? {
@@ -277,6 +281,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             change: c.change_of("take-over"),
             volume: args.scan.clone(),
             remote: remote.clone(),
+            only: args.only.clone(),
         };
         connection.remotes.remote_take_over(request).await?;
     }

@@ -89,6 +89,11 @@ impl RemotesService {
         let records = definitions::owners(&broker, &state, volume).await;
         let mut records = records.map_err(|error| unreadable(volume, &error))?;
         records.retain(|record| record.cluster == cluster);
+        let files = VolumeFiles::new(&broker, &state, volume);
+        if !request.only.is_empty() {
+            let selected = with_names(&files, records, &request.only).await;
+            records = selected.map_err(|error| unreadable(volume, &error))?;
+        }
         let Some(above) = records.iter().map(|record| record.since).max() else {
             // The name may be mistyped.
             peer?;
@@ -114,7 +119,6 @@ impl RemotesService {
             let message = format!("taking over returned {outcome:?}");
             return Err(status(Code::Internal, "E-INTERNAL", message));
         };
-        let files = VolumeFiles::new(&broker, &state, volume);
         for record in records {
             let own = OwnerRecord {
                 cluster: me.clone(),
@@ -126,4 +130,25 @@ impl RemotesService {
         }
         Ok(Done { log_index: index.0 })
     }
+}
+
+/// Keeps the records of the VMs that have one of these names in their stored definitions.
+async fn with_names(
+    files: &VolumeFiles,
+    records: Vec<OwnerRecord>,
+    names: &[String],
+) -> std::io::Result<Vec<OwnerRecord>> {
+    #[derive(serde::Deserialize)]
+    struct Named {
+        name: String,
+    }
+    let mut selected = Vec::new();
+    for record in records {
+        let file = definitions::file_name(record.vm);
+        let stored = definitions::read::<Named>(files, &file).await?;
+        if stored.is_some_and(|it| names.contains(&it.name)) {
+            selected.push(record);
+        }
+    }
+    Ok(selected)
 }
