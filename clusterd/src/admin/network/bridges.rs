@@ -1,14 +1,16 @@
-//! Warnings about the nodes' bridges, for `network add`, the migration preflight and the drain plan.
+//! Checks the nodes' bridges, for `network add`, a NIC's change, the migration preflight and the drain plan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_model::migration::support::ignored_options;
-use cluster_model::{ClusterState, Liveness, Name, Network, NodeId, NodeRole, Vm};
+use cluster_model::{ClusterState, Liveness, Name, Network, NicSpec, NodeId, NodeRole, Vm};
 use proto::admin::DrainMove;
 use proto::peer::peer_client::PeerClient;
 use proto::peer::{BridgeFacts, HostFactsRequest};
+use tonic::{Code, Status};
 
+use crate::admin::error::status;
 use crate::admin::service::{AdminService, node_named};
 use crate::check::State;
 use crate::check::bridges::{self, Required};
@@ -44,6 +46,49 @@ impl AdminService {
         let nics = vm.spec.nics.iter();
         let required = bridges::required(nics.map(|nic| bridges::port(state, nic, node)));
         self.bridge_warnings(state, node, required).await
+    }
+
+    /// Refuses to move a running VM's NICs to a bridge or VLAN that its node cannot provide. The definition would
+    /// otherwise name a network that the guest is not on. If the node does not answer, its monitor reports the failure.
+    pub(in crate::admin) async fn check_nic_moves(
+        &self,
+        state: &ClusterState,
+        node: NodeId,
+        (before, after): (&[NicSpec], &[NicSpec]),
+    ) -> Result<(), Status> {
+        let mut ports = Vec::new();
+        for nic in after {
+            let port = bridges::port(state, nic, node);
+            let stays =
+                |old: &NicSpec| old.mac == nic.mac && bridges::port(state, old, node) == port;
+            if !before.iter().any(stays) {
+                ports.push(port);
+            }
+        }
+        let required = bridges::required(ports);
+        if required.is_empty() {
+            return Ok(());
+        }
+        let names = required.keys().cloned().collect();
+        let described = self.describe_bridges(node, names).await.unwrap_or_default();
+        for (bridge, needs_vlans) in described.iter().zip(required.values()) {
+            let (host, name) = (state.node_label(node), &bridge.name);
+            let message = if !bridge.exists {
+                format!(
+                    "there is no bridge {name} on {host}, which runs the VM; create it, or migrate the VM first"
+                )
+            } else if !needs_vlans || bridge.vlan_filtering {
+                continue;
+            } else if proto::nat::socket(name).is_some() {
+                "the NAT network has no VLANs".to_owned()
+            } else {
+                format!(
+                    "the bridge {name} on {host} does not filter VLANs; run there: ip link set {name} type bridge vlan_filtering 1"
+                )
+            };
+            return Err(status(Code::FailedPrecondition, "E-BRIDGE", message));
+        }
+        Ok(())
     }
 
     /// The preflight warnings of a drain's migrations. Each destination is asked once.

@@ -71,6 +71,8 @@ impl AdminService {
         if !has_limits && !changes_in_place {
             return Ok(());
         }
+        self.check_nic_moves(state, owner, (&vm.spec.nics, &after.spec.nics))
+            .await?;
         let soft = self.backend.soft_of(&[vm.id]).await;
         let is_current = soft.monitor(owner, vm.id).map(|it| it.taps.is_some());
         let has_new_options = has_limits

@@ -60,7 +60,11 @@ fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
         boot(&cluster, &format!("--firmware bios --memory 256 {devices}")).await?;
         let index = "cat /sys/class/net/eth0/ifindex";
         let before = cluster.shell(VM, index).await?;
+        cluster.does("network add typo --bridge br9").await?;
+        let defined = cluster.vm(VM).await?.spec;
         for (options, words) in [
+            ("--edit-nic 0,network=typo", "no bridge"),
+            ("--edit-nic 0,vlan=30", "vlan_filtering 1"),
             ("--disk-limit 1,iops=50,read-iops=50", "either a total"),
             ("--disk-limit 1,rate=50", "bytes_s"),
             ("--edit-nic 0,network=missing", "no bridge"),
@@ -69,6 +73,7 @@ fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
             let line = format!("vm set pc {options}");
             cluster.refuses(&line, words).await?;
         }
+        ensure!(cluster.vm(VM).await?.spec == defined, "a refused change");
         let edit = "--disk-limit 1,iops=20 --edit-nic 0,network=lan,link=up,rate=256KiB/s";
         cluster.does(&format!("vm set pc {edit}")).await?;
         is_limited(&cluster).await?;
