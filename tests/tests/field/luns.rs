@@ -343,3 +343,21 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
         .await?;
     lun.check().await?.ended(0).map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outdated_copy_does_not_replace_a_lun() -> anyhow::Result<()> {
+    let (lun, copy) = (Lun::new(320)?, Lun::new(320)?);
+    let cluster = start(1, &lun).await?;
+    let paths = [&lun.path, &copy.path];
+    super::run("cp", &paths)?;
+    cluster
+        .does("vm create db --self-check --no-start --disk san:1MiB")
+        .await?;
+    cluster.does("vm prepare db").await?;
+
+    let before = san(&cluster).await?.url;
+    let set = format!("volume set san --url {}", copy.url());
+    cluster.refuses(&set, "is an outdated copy").await?;
+    ensure!(san(&cluster).await?.url == before);
+    cluster.does("vm export db --run true").await.map(drop)
+}

@@ -127,7 +127,7 @@ impl AdminService {
             self.record_account(&change, known.id, &account).await?;
         }
         if is_block && !known.is_device() {
-            report += &self.check_moved(known).await?;
+            report += &self.check_moved(&change, known).await?;
         }
         let state = self.cluster_state()?;
         let view = VolumeView {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_model::replicated::level::LUNS;
-use cluster_model::{ClusterState, FenceClass, NodeId, Rejection, Volume, VolumeId};
+use cluster_model::{ClusterState, Command, FenceClass, NodeId, Rejection, Volume, VolumeId};
 use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, VolumeProbe};
 use storage_disk::volume::{DeviceUrl, LunUrl, VolumeAddress};
 use tonic::{Code, Status};
@@ -158,8 +158,15 @@ pub(super) async fn certify_moved(
 }
 
 impl AdminService {
-    /// Compares a LUN at a new address with the records, once it is scanned. Returns a warning if it lacks files.
-    pub(super) async fn check_moved(&self, old: &Volume) -> Result<String, Status> {
+    /// Compares a LUN at a new address with the records, once it is scanned. Returns a warning if it lacks unused files.
+    ///
+    /// Only the nodes' LUN servers can list its files, so the address was changed first. An outdated copy is refused by
+    /// changing it back.
+    pub(super) async fn check_moved(
+        &self,
+        change: &ChangeRequest<'_>,
+        old: &Volume,
+    ) -> Result<String, Status> {
         let scanned = async {
             while self
                 .state()
@@ -182,13 +189,30 @@ impl AdminService {
                 "WARNING: the LUN is not scanned yet, so its files were not checked\n".into(),
             );
         };
-        Ok(match check_complete(&state, moved, &files) {
-            Ok(()) => missing_files_warning(&state, moved, &files).unwrap_or_default(),
-            Err(_) => format!(
-                "WARNING: this copy of the LUN is outdated: disks or snapshots are missing or short. To go back before a VM starts: clusterctl volume set {} --url '{}'\n",
-                old.name, old.url
+        if check_complete(&state, moved, &files).is_ok() {
+            return Ok(missing_files_warning(&state, moved, &files).unwrap_or_default());
+        }
+        let back = Command::RelocateVolume {
+            volume: old.id,
+            url: old.url.clone(),
+            tls_ca: old.tls_ca.clone(),
+            fence: old.fence,
+            settle_ms: old.settle_ms,
+        };
+        let outcome = match self.propose_part(change, "back", back).await {
+            Ok(_) => "the volume keeps its address; copy the LUN again".to_owned(),
+            Err(error) => format!(
+                "its address cannot be changed back ({}); stop its VMs, and run: clusterctl volume set {} --url '{}'",
+                error.message(),
+                old.name,
+                old.url
             ),
-        })
+        };
+        let message = format!(
+            "{} is an outdated copy of {}, because disks or snapshots are missing or short; {outcome}",
+            moved.url, old.name
+        );
+        Err(status(Code::FailedPrecondition, "E-VOLUME", message))
     }
 
     /// Waits until a new LUN is formatted, and tests its fence with the help of another node. Returns the report of a
