@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cluster_model::scheduling::admission;
 use cluster_model::{
     AdmissionPolicy, ClusterState, Command, ConditionalCommand, Envelope, LogIndex, Node, Object,
-    Observed, Outcome, Reply, RequestId, Volume, trust,
+    Observed, Outcome, Reply, RequestId, Volume, access,
 };
 use futures::Stream;
 use proto::admin::admin_server::{Admin, AdminServer};
@@ -271,7 +271,7 @@ pub(super) fn parse_change(
 
 /// The ID under which the log remembers a user's request.
 pub(super) fn request_id(change: &Change) -> String {
-    format!("{}/{}", trust::ASKED, change.request_id)
+    format!("{}/{}", access::ASKED, change.request_id)
 }
 
 pub(super) fn node_named<'s>(state: &'s ClusterState, text: &str) -> Result<&'s Node, Status> {
