@@ -345,7 +345,9 @@ impl World {
             client.eventually(|| {
                 let mut unused = client.list(&format!("volume files {volume}"))?;
                 unused.retain(|file| !matches!(text(file, "state"), "disk" | "image"));
-                for file in unused.iter().filter(|file| file["state"] != "deleting") {
+                let is_leaving =
+                    |file: &&Value| matches!(text(file, "state"), "deleting" | "trashed");
+                for file in unused.iter().filter(|file| !is_leaving(file)) {
                     let line = format!("volume delete-file {volume} {}", text(file, "path"));
                     administrator.attempt(client, &line, "", Choice::KeepVm)?;
                 }

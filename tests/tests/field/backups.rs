@@ -207,6 +207,8 @@ async fn a_schedule_follows_its_vm_and_replaces_a_lost_backup() -> anyhow::Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
     let cluster = one_node().await?;
+    cluster.does("cluster set trash_retention_s=1d").await?;
+    let purge = "-y backup trash empty --volume vol-a";
     let expected = stopped_vm(&cluster, "db").await?;
     let ((full, _), (incremental, _)) = (back_up(&cluster).await?, back_up(&cluster).await?);
     let local = tempfile::tempdir()?;
@@ -217,7 +219,8 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
     let delete = format!("backup delete {full} --volume vol-a");
     cluster.refuses(&delete, "--yes").await?;
     let said = cluster.does(&format!("-y {delete}")).await?;
-    ensure!(said.contains("files stay"), "{said}");
+    ensure!(said.contains("moved to the trash"), "{said}");
+    cluster.does(purge).await?;
     cluster
         .refuses(&format!("-y {delete}"), "there is no backup")
         .await?;
@@ -227,6 +230,7 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
     cluster
         .does(&format!("-y backup delete {incremental} --volume vol-a"))
         .await?;
+    cluster.does(purge).await?;
     let on_volume = cluster.local.nfs_root().join(".baton-vm-backups/db");
     ensure!(on_volume.read_dir()?.next().is_none());
 

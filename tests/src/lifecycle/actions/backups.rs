@@ -276,6 +276,9 @@ impl World {
             "backup prune {vm} {} --keep-last {keep}",
             location(target)
         ))?;
+        if let Target::Volume(volume) = target {
+            self.purge_backups(volume)?;
+        }
 
         let left = self.listed_backups(&vm, target)?;
         let mut by_uuid: BTreeMap<&str, Vec<&Backup>> = BTreeMap::new();
@@ -293,6 +296,15 @@ impl World {
             if is_in_series(&self.model.backups[index]) {
                 self.compare_backup(index)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Empties the trash of backups. Otherwise its expiry could keep the next command waiting for the repository.
+    pub(super) fn purge_backups(&self, volume: &str) -> anyhow::Result<()> {
+        let client = &self.cluster.client;
+        if client.supports("backup", "trash")? {
+            client.eventually(|| client.run(&format!("backup trash empty --volume {volume}")))?;
         }
         Ok(())
     }

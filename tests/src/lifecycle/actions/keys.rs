@@ -111,6 +111,7 @@ impl World {
         ))?;
         for backup in backups.iter().rev() {
             client.run(&format!("backup delete {backup} --volume {volume}"))?;
+            self.purge_backups(volume)?;
         }
         client.run(&format!("backup key use none --volume {volume}"))?;
         client.run(&format!("backup key remove {}", encryption.key_id))?;

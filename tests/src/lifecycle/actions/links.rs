@@ -51,6 +51,6 @@ impl World {
             ensure!(deleted.is_err(), "{image} was deleted under {name}");
             self.make_independent(&name)?;
         }
-        Ok(())
+        self.empty_trash()
     }
 }

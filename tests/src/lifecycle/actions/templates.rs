@@ -88,6 +88,8 @@ impl World {
     /// Verifies and deletes a template that no VM uses.
     pub(super) fn delete_template(&mut self, name: &str) -> anyhow::Result<()> {
         self.cluster.client.run(&format!("image verify {name}"))?;
+        // A linked disk needs its image even in the trash.
+        self.empty_trash()?;
         self.cluster.client.run(&format!("image delete {name}"))?;
         self.model.images.remove(name);
         Ok(())

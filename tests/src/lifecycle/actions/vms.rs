@@ -177,6 +177,11 @@ impl World {
 
     /// Empties the trash, and keeps later files for only a second, so that a wrong deletion shows at once.
     pub fn shorten_trash(&self) -> anyhow::Result<()> {
+        self.empty_trash()?;
+        self.set_trash_retention("1")
+    }
+
+    pub fn empty_trash(&self) -> anyhow::Result<()> {
         if self.features.trash {
             let client = &self.cluster.client;
             let files = client.list("volume trash list")?;
@@ -185,7 +190,7 @@ impl World {
                 client.run(&format!("volume trash empty {volume}"))?;
             }
         }
-        self.set_trash_retention("1")
+        Ok(())
     }
 
     pub fn set_trash_retention(&self, time: &str) -> anyhow::Result<()> {
