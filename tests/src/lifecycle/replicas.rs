@@ -117,7 +117,7 @@ pub(super) async fn play(seed: u64, steps: usize) -> anyhow::Result<String> {
                     watch.compare().await?;
                     watch.verdict()?;
                 }
-                Ok(())
+                anyhow::Ok(())
             };
             done.await
                 .with_context(|| format!("step {step} ({action:?}) of seed {seed}"))?;

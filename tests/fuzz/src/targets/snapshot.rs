@@ -11,6 +11,7 @@
 
 use std::sync::OnceLock;
 
+use cluster_model::migration::summary;
 use cluster_model::{ClusterState, Envelope, LogIndex};
 use serde_json::{Value, json};
 
