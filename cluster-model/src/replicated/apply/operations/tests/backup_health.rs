@@ -308,6 +308,8 @@ fn an_unreadable_volume_is_verified_again_soon() {
     scene.report(id, failure("E-STORAGE"));
     assert_eq!(after(&mut scene, 60_000), None);
     assert!(after(&mut scene, 3_600_000).is_some());
+    // Only lower levels can turn the verification off.
+    scene.world.state.level = 5;
     set_schedule(&mut scene);
     assert_eq!(alert_text(&scene, "backup-verify-failed"), None);
 }
