@@ -110,9 +110,9 @@ async fn snapshots_return_with_their_vm() -> anyhow::Result<()> {
     cluster.does("volume trash restore --vm db").await?;
     ensure!(trash(&cluster).await?.is_empty());
     cluster.does("-y vm snapshot revert db before").await?;
-    cluster.does("vm clone db copy --no-start").await?;
-    let copy = cluster.vm("copy").await?.disks.remove(0).path;
-    ensure!(fs::read(file.with_file_name(copy))? == before);
+    // An export carries out the revert, and starts no guest.
+    cluster.does("vm export db --run true").await?;
+    ensure!(fs::read(&file)? == before);
     cluster.start_vm("db").await.map(drop)
 }
 
