@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `query`, `checks` | Look up VMs, and check requests |
 //! | `sizes`, `compute`, `device_options`, `devices`, `san`, `cloud_init`, `notes`, `scheduling` | Options and their text |
-//! | `changes`, `disk_files`, `image_disks`, `disks`, `hotplug` | Pending changes, and disk files |
+//! | `changes`, `disk_files`, `image_disks`, `disks`, `disk_uploads`, `hotplug` | Pending changes, and disk files |
 //! | `show`, `listing`, `each` | Show and select VMs |
 //! | `console`, `export`, `screen`, `ssh` | Connect to a guest |
 //! | `outcome`, `stop`, `power`, `delete`, `forget` | Power actions and removal |

@@ -19,6 +19,9 @@ pub const SETTLE_MS_MIN: u32 = 1_000;
 /// is refused, and a volume whose server would need more gets fence class `none`.
 pub const SETTLE_MS_MAX: u32 = 600_000;
 
+/// The trash's retention in a new cluster, and in one that had no trash before level 6. It outlasts a weekend.
+pub(crate) const DEFAULT_RETENTION_S: u32 = 3 * 86_400;
+
 /// The longest delay before the VMs of an isolated node restart: one day.
 pub(crate) const ISOLATION_DELAY_S_MAX: u32 = 86_400;
 /// The most cluster addresses of one node, and so the most cluster networks.
@@ -342,7 +345,7 @@ impl Settings {
             cluster_fallbacks: true,
             uplink_wait_s: 30,
             balance_auto: true,
-            trash_retention_s: crate::replicated::state::trash::DEFAULT_RETENTION_S,
+            trash_retention_s: DEFAULT_RETENTION_S,
             restrict_teams: true,
             ..self
         }

@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{ImageView, OperationView, VmCloneRequest, VmCreateRequest, VmState, VmView};
+use proto::admin::{ImageView, OperationView, VmCloneRequest, VmState, VmView};
 
+use super::disk_uploads::create_around;
 use super::outcome::await_and_print;
 use super::{create, find};
 use crate::client::{CliError, Connection};
 use crate::compat::clone::copy_disks;
-use crate::{Context, operations, upload};
+use crate::{Context, operations};
 
 /// `vm clone`.
 #[derive(Debug, clap::Args)]
@@ -177,34 +178,4 @@ pub(crate) async fn create_with_disks(
 ) -> Result<ExitCode, CliError> {
     create_around(c, connection, (name, spec, start), disks).await?;
     show_created(c, connection, name, start).await
-}
-
-/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
-pub(super) async fn create_around(
-    c: &Context,
-    connection: &mut Connection,
-    (name, spec, start): (&str, proto::admin::VmSpec, bool),
-    disks: &[ImageView],
-) -> Result<(), CliError> {
-    let supported = async {
-        if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-            super::checks::require_network_api(connection).await?;
-        }
-        super::devices::require_device_options(connection, &spec).await
-    };
-    if let Err(error) = supported.await {
-        upload::delete_disks(c, connection, disks).await;
-        return Err(error);
-    }
-    let request = VmCreateRequest {
-        change: c.change(),
-        name: name.to_owned(),
-        spec: Some(spec),
-        start,
-    };
-    if let Err(status) = connection.api.vm_create(request).await {
-        upload::delete_disks(c, connection, disks).await;
-        return Err(status.into());
-    }
-    Ok(())
 }

@@ -73,7 +73,7 @@ pub(super) fn set_nic_option(nic: &mut NicSpec, option: &str) -> Result<(), Valu
         ("rate", rate) => nic.rate_bytes_s = Some(bytes_s(rate)?),
         ("link", word) => nic.link_down = Some(is_link_down(word)?),
         ("trusted", word) => {
-            let is_trusted = super::devices::boolean(word);
+            let is_trusted = word.parse::<bool>();
             nic.trusted =
                 Some(is_trusted.map_err(|_| ValueError::Property("trusted", "true or false"))?);
         }

@@ -1,8 +1,7 @@
 //! Creates a VM whose disks are copies of local files. The data goes straight into the VM's own disks, and is no image.
 
-use proto::admin::{Change, DiskSpec, VmImportRequest, VmSpec};
+use proto::admin::{Change, DiskSpec, ImageView, VmCreateRequest, VmImportRequest, VmSpec};
 
-use super::clone;
 use crate::client::{self, CliError, Connection};
 use crate::upload::{self, DiskSource, LocalImage};
 use crate::{Context, operations};
@@ -85,6 +84,36 @@ impl NewVm<'_> {
                 (file.path.clone(), file.size_bytes, true);
         }
         let vm = (self.name, self.spec, self.start);
-        clone::create_around(c, connection, vm, &uploaded).await
+        create_around(c, connection, vm, &uploaded).await
     }
+}
+
+/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
+pub(super) async fn create_around(
+    c: &Context,
+    connection: &mut Connection,
+    (name, spec, start): (&str, VmSpec, bool),
+    disks: &[ImageView],
+) -> Result<(), CliError> {
+    let supported = async {
+        if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
+            super::checks::require_network_api(connection).await?;
+        }
+        super::devices::require_device_options(connection, &spec).await
+    };
+    if let Err(error) = supported.await {
+        upload::delete_disks(c, connection, disks).await;
+        return Err(error);
+    }
+    let request = VmCreateRequest {
+        change: c.change(),
+        name: name.to_owned(),
+        spec: Some(spec),
+        start,
+    };
+    if let Err(status) = connection.api.vm_create(request).await {
+        upload::delete_disks(c, connection, disks).await;
+        return Err(status.into());
+    }
+    Ok(())
 }

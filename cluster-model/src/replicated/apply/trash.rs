@@ -16,8 +16,9 @@ use crate::ids::{LogIndex, VmId, VolumeId};
 use crate::replicated::command::TrashCommand;
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
+use crate::replicated::settings::DEFAULT_RETENTION_S;
 use crate::replicated::state::fencing::Unfenced;
-use crate::replicated::state::trash::{DEFAULT_RETENTION_S, TRASH_FILES_MAX};
+use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{
     ClusterState, FenceClass, Leftover, OwnershipCause, TrashOrigin, Trashed, Vm,
 };

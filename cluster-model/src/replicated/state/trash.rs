@@ -25,9 +25,6 @@ use crate::ids::{LogIndex, SnapshotId, VmId, VolumeId};
 /// Below level 6, the oldest files are deleted early if moves exceed it.
 pub(crate) const TRASH_FILES_MAX: usize = LEFTOVERS_MAX / 2;
 
-/// The retention of a new cluster, and of one that had no trash before level 6. It outlasts a weekend.
-pub(crate) const DEFAULT_RETENTION_S: u32 = 3 * 86_400;
-
 /// The record of a file in the trash.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trashed {
