@@ -84,7 +84,13 @@ impl LocalCluster {
         // The record goes last, so that an interrupted removal can be repeated.
         let last = [self.plan.nat_folder(), self.plan.folder.join(RECORD)];
         let paths = members.map(|member| &member.folder);
-        for path in paths.chain(&self.plan.entries).chain(&last) {
+        // `clusterd` keeps a marker beside its directory, and may have been killed while it replaced that.
+        let markers = self
+            .nodes
+            .iter()
+            .flat_map(|node| ["age", "new"].map(|ending| node.folder.with_extension(ending)));
+        let markers: Vec<PathBuf> = markers.collect();
+        for path in paths.chain(&markers).chain(&self.plan.entries).chain(&last) {
             remove(path).map_err(|error| {
                 CliError::Local(format!("cannot remove {}: {error}", path.display()))
             })?;
