@@ -205,6 +205,12 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
     let disks: Vec<DiskSpec> = args.disk.iter().map(|disk| disk.to_spec(bus)).collect();
     let asks_for_pc =
         args.pc.are_given() || args.san.are_given() || args.image.is_some() || cloud_init.is_some();
+    if !asks_for_pc && !args.self_check && args.kernel.is_none() && disks.is_empty() {
+        return Err(CliError::Local(format!(
+            "cannot create {}: it has nothing to boot; add --image, --disk or --boot network, or --self-check for the test guest",
+            args.name
+        )));
+    }
     if asks_for_pc && args.self_check {
         return Err(CliError::Local(
             "--self-check cannot be combined with --image, firmware or cloud-init options".into(),
@@ -507,7 +513,13 @@ mod tests {
 
     #[test]
     fn only_its_own_option_selects_the_test_guest() {
-        for line in ["x w", "x w --disk v:20MiB", "x w --disk v:existing:w.raw"] {
+        assert!(
+            of("x w")
+                .unwrap_err()
+                .to_string()
+                .contains("nothing to boot")
+        );
+        for line in ["x w --disk v:20MiB", "x w --disk v:existing:w.raw"] {
             assert!(
                 matches!(of(line).unwrap().boot, Some(Boot::Disk(_))),
                 "{line}"
@@ -523,19 +535,24 @@ mod tests {
 
     #[test]
     fn tags_go_into_the_spec() {
-        let spec = of("x web-1 --tag web --tag blue").unwrap();
+        let spec = of("x web-1 --disk v:1MiB --tag web --tag blue").unwrap();
         assert_eq!(spec.tags, ["web", "blue"]);
         assert_eq!((spec.vcpus, spec.on_crash()), (1, OnEnd::Restart));
     }
 
     #[test]
     fn former_switches_give_the_same_vm() {
-        let former = of("x w --no-failover --run-until-fenced").unwrap();
-        let current = of("x w --failover=false --on-isolation run-until-fenced --protected=false");
+        let former = of("x w --self-check --no-failover --run-until-fenced").unwrap();
+        let current = of(
+            "x w --self-check --failover=false --on-isolation run-until-fenced --protected=false",
+        );
         assert_eq!(former, current.unwrap());
         assert_eq!(former.failover, Some(false));
         assert_eq!(former.on_isolation(), OnIsolation::RunUntilFenced);
-        assert_eq!(of("x --protected w").unwrap().protected, Some(true));
+        assert_eq!(
+            of("x --protected w --self-check").unwrap().protected,
+            Some(true)
+        );
     }
 
     #[test]
