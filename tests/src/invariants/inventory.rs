@@ -87,7 +87,8 @@ impl Inventory {
             }
             // A replica's snapshots are its recovery points.
             let snapshots = vm.snapshots.iter().filter(|_| vm.replica_of.is_none());
-            for it in snapshots.filter(|it| it.taken && !it.temporary && !it.deleting) {
+            let snapshots = snapshots.filter(|it| !it.temporary && !it.changes_only);
+            for it in snapshots.filter(|it| it.taken && !it.deleting) {
                 let key = format!("the snapshot {} of VM {}", it.name, vm.id);
                 self.add(key, Kind::Snapshot, Place::Live(it.id), &[&vm.name])
                     .is_scheduled = !it.schedule.is_empty();

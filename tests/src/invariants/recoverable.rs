@@ -62,18 +62,15 @@ impl Watch {
 
     /// Compares the cluster with its last inventory, and remembers the losses for [`Watch::verdict`].
     pub async fn compare(&mut self) -> anyhow::Result<()> {
-        let take = async || Inventory::take(&self.socket).await.map(Some);
-        let now = wait_until("an inventory", take).await?;
-        let titles = std::mem::take(&mut self.titles).join("`, `");
-        let known = std::mem::take(&mut self.known);
-        for (key, (item, permission)) in &known {
-            let after = now.items.get(key).map(|it| &it.place);
-            if *permission < needed(item, after, now.trash_retention) {
-                let before = &item.place;
-                let loss = format!("after `{titles}`, {key} went from {before:?} to {after:?}");
-                self.losses.push(loss);
-            }
+        let mut now = self.inventory().await?;
+        // The lists are not taken at one instant, so an item that is moving may be in none of them.
+        if !self.lost(&now).is_empty() {
+            now = self.inventory().await?;
         }
+        let lost = self.lost(&now);
+        self.losses.extend(lost);
+        self.titles.clear();
+        let known = std::mem::take(&mut self.known);
         for (key, mut item) in now.items {
             let mut permission = Permission::None;
             if let Some((old, given)) = known.get(&key).filter(|it| it.0.place == item.place) {
@@ -84,6 +81,25 @@ impl Watch {
             self.known.insert(key, (item, permission));
         }
         Ok(())
+    }
+
+    async fn inventory(&self) -> anyhow::Result<Inventory> {
+        let take = async || Inventory::take(&self.socket).await.map(Some);
+        wait_until("an inventory", take).await
+    }
+
+    /// Describes the known items that have moved or gone without permission.
+    fn lost(&self, now: &Inventory) -> Vec<String> {
+        let (titles, mut lost) = (self.titles.join("`, `"), Vec::new());
+        for (key, (item, permission)) in &self.known {
+            let (before, after) = (&item.place, now.items.get(key).map(|it| &it.place));
+            if *permission < needed(item, after, now.trash_retention) {
+                lost.push(format!(
+                    "after `{titles}`, {key} went from {before:?} to {after:?}"
+                ));
+            }
+        }
+        lost
     }
 
     /// Fails if any comparison has found a loss.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 /// The modules that only propose commands. They may use each other.
 const HEURISTICS: &[&str] = &[
     "crate::cluster::alert",
+    "crate::cluster::divergence",
     "crate::migration::queue",
     "crate::migration::request",
     "crate::operations::control",

@@ -9,6 +9,9 @@ use tests::cluster::{Setup, TestCluster};
 use crate::recovery::clusterd_on;
 use crate::{alert, alert_ends, followers, wait_state};
 
+/// Concurrent requests share their writes to the log.
+const BATCH: u64 = 16;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_node_is_reported_and_rejoins_with_the_right_state() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::nodes(3)).await?;
@@ -22,14 +25,19 @@ async fn a_diverged_node_is_reported_and_rejoins_with_the_right_state() -> anyho
     ensure!(!has_quota(&cluster, node).await?);
     cluster.arm(node, "")?;
 
-    let mut api = cluster.api_of(&leader).await?.api;
-    for _ in 0..clusterd::raft::DIGEST_EVERY {
-        let request = NodeUncordonRequest {
-            change: change(),
-            node: leader.clone(),
-            ..Default::default()
-        };
-        api.node_uncordon(request).await?;
+    // The nodes hash their states only at certain entries.
+    let api = cluster.api_of(&leader).await?.api;
+    for _ in 0..clusterd::raft::DIGEST_EVERY / BATCH {
+        let requests = (0..BATCH).map(|_| {
+            let request = NodeUncordonRequest {
+                change: change(),
+                node: leader.clone(),
+                ..Default::default()
+            };
+            let mut api = api.clone();
+            async move { api.node_uncordon(request).await }
+        });
+        futures::future::try_join_all(requests).await?;
     }
     let text = alert(&cluster, "part-failing").await?;
     let remove = format!("node remove {node}");
