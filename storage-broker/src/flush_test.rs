@@ -27,8 +27,8 @@ const LUN_DATA_BYTES: usize = 1 << 20;
 const NFS_WRITE_BYTES: usize = 32 << 10;
 /// Storing a round's data in less time would take gigabytes per second.
 const STORE_TIME_MIN: Duration = Duration::from_micros(500);
-/// Enough that one delayed reply does not decide the verdict.
-const ROUNDS: usize = 3;
+/// On a busy server, all flushes of a few rounds can be delayed, which would hide that it ignores them.
+const ROUNDS: usize = 10;
 
 /// The durations of a flush of new data, and of another one that has nothing to store.
 struct FlushTimes {
