@@ -128,7 +128,7 @@ impl Watch {
             ("vm snapshot schedule remove habit", true),
             ("vm apply -f part.json --no-start", false),
             ("vm delete careless", true),
-            ("vm apply -f whole.json --no-start", false),
+            ("vm apply -f part.json --no-start", false),
             ("cluster set trash_retention_s=3", false),
         ] {
             match admin.run(line) {
