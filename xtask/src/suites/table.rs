@@ -85,7 +85,6 @@ pub const CLUSTER: Suite = Suite {
         "tests/tests/field::recovery::restored_cluster_runs_its_vms",
         "!tests/tests/field::remotes",
         "tests/tests/field::remotes::vm_moves_with_its_disks_and_snapshots",
-        "!tests/tests/field::replacements",
         "!tests/tests/field::replicas",
         "tests/tests/field::replicas::a_guest_is_replicated_tested_failed_over_and_brought_back",
         "!tests/tests/field::scheduling",
