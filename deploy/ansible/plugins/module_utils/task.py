@@ -25,7 +25,7 @@ COMMON_OPTIONS: Json = {
 }
 
 
-class Module(AnsibleModule):  # type: ignore[misc]
+class Module(AnsibleModule):
     """Keeps the secrets inside an option out of all output. `no_log` would hide every value of the option."""
 
     def __init__(self, options: Json) -> None:
