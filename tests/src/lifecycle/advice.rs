@@ -14,7 +14,8 @@ use super::refusals::Remedy;
 use super::world::{SHARED_VOLUME, World};
 
 /// Alerts about the test's host, which no command ends.
-const HOST_ALERTS: [&str; 4] = [
+const HOST_ALERTS: [&str; 5] = [
+    "volume-ignores-flushes",
     "disk-full",
     "failover-capacity",
     "kvm-missing",

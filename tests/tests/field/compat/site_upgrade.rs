@@ -180,7 +180,13 @@ async fn use_features_that_restart_guests(site: &mut MixedSite) -> anyhow::Resul
             .ctl(&["-o", "json", "status"])
             .await?
             .json()?;
-        ensure!(status["alerts"] == Value::Array(Vec::new()), "{status}");
+        // The old release could not declare a protected cache, so this alert depends on the host's drive.
+        let is_expected = |alert: &Value| alert["kind"] == "volume-ignores-flushes";
+        let alerts = status["alerts"].as_array();
+        ensure!(
+            alerts.is_some_and(|it| it.iter().all(is_expected)),
+            "{status}"
+        );
         Ok(Some(()))
     })
     .await
