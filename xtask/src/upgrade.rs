@@ -10,6 +10,17 @@ use crate::{build, git, sizes, terraform, test};
 
 const RELEASES: &str = "tests/releases";
 const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "storage-broker", "vmm"];
+/// The tests of release 0.3.0's clients that break by intention. They clear a value by omitting it, detach a disk
+/// without `detach_disks`, or turn the trash off.
+const BROKEN_CLIENT_TESTS: [&str; 7] = [
+    "test_drift_is_detected_and_reverted",
+    "test_every_setting_can_be_set_imported_and_removed",
+    "test_a_running_vm_restarts_only_when_allowed",
+    "test_no_update_loses_a_disk_unannounced",
+    "test_a_forced_replacement_keeps_an_attached_file",
+    "test_disks_are_detached_only_on_request",
+    "test_only_a_purge_deletes_disks_without_a_trash",
+];
 
 /// Selects a release and its programs.
 #[derive(Debug, clap::Args)]
@@ -32,7 +43,9 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
     }
     test::ignored("compat::site_upgrade::", &variables)?;
     let modules = ["drain", "inventory", "vm"].map(|it| format!("test_ansible_{it}.py"));
-    terraform::test(&source(&release)?, &modules)
+    let mut arguments = Vec::from(modules);
+    arguments.push(format!("-k=not ({})", BROKEN_CLIENT_TESTS.join(" or ")));
+    terraform::test(&source(&release)?, &arguments)
 }
 
 /// Records the compatibility fixtures of the release.

@@ -121,9 +121,7 @@ mod tests {
         let shown = describe(&first).unwrap();
         assert_eq!(shown.luns[0].wwid, "naa.5001405abcdef012");
         assert_ne!(shown.adapters[0].wwpn_a, shown.adapters[0].wwpn_b);
-        for again in [san, Value::Null] {
-            assert_eq!(written(again, Some(&first)).unwrap(), first);
-        }
+        assert_eq!(written(san, Some(&first)).unwrap(), first);
         assert_eq!(describe(&written(json!({}), Some(&first)).unwrap()), None);
     }
 
