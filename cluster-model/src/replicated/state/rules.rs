@@ -218,10 +218,10 @@ impl ClusterState {
         Some(*id)
     }
 
-    /// Names a rule's VM. The label of an absent one is no valid name, because another VM may have taken that.
-    pub fn member_label(&self, vm: VmId) -> String {
+    /// The name of a rule's VM, which may be absent.
+    pub fn member_name(&self, vm: VmId) -> String {
         match self.scheduling.absent_members.get(&vm) {
-            Some(absent) => format!("{} (absent)", absent.name),
+            Some(absent) => absent.name.to_string(),
             None => self.vm_label(vm),
         }
     }

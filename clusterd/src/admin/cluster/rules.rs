@@ -117,7 +117,7 @@ fn view(
         vms: terms
             .named_vms()
             .filter(sees)
-            .map(|vm| state.member_label(vm))
+            .map(|vm| member_label(state, vm))
             .collect(),
         nodes: terms
             .nodes
@@ -142,6 +142,15 @@ fn stored(state: &ClusterState, name: &Name) -> Option<wire::Rule> {
     Some(rule)
 }
 
+/// The label of an absent VM is no valid name, because another VM may have taken its name.
+fn member_label(state: &ClusterState, vm: VmId) -> String {
+    let name = state.member_name(vm);
+    match state.vms.get(&vm) {
+        Some(_) => name,
+        None => format!("{name} (absent)"),
+    }
+}
+
 /// Resolves the names of a written rule.
 fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Result<Rule, Status> {
     if rule.vms.len() + rule.tags.len() + rule.nodes.len() + rule.labels.len() > NAMED_MAX {
@@ -155,7 +164,9 @@ fn parse(principal: &Principal, state: &ClusterState, rule: &wire::Rule) -> Resu
     let absent: Vec<VmId> = before.filter(|vm| !state.vms.contains_key(vm)).collect();
     let mut vms = BTreeSet::new();
     for text in &rule.vms {
-        let labeled = absent.iter().filter(|vm| state.member_label(**vm) == *text);
+        let labeled = absent
+            .iter()
+            .filter(|vm| member_label(state, **vm) == *text);
         match labeled.copied().collect::<Vec<_>>() {
             found if found.is_empty() => vms.extend([vm_named(principal, state, text)?.id]),
             found => vms.extend(found),

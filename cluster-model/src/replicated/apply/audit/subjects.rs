@@ -366,7 +366,7 @@ impl ClusterState {
         let terms = rule.terms();
         it.show("effect", terms.effect);
         it.show("soft", terms.soft);
-        let vms: Vec<String> = terms.named_vms().map(|vm| self.member_label(vm)).collect();
+        let vms: Vec<String> = terms.named_vms().map(|vm| self.member_name(vm)).collect();
         it.show("vms", vms);
         it.show("tags", terms.tags);
         it.show("nodes", self.names_of_nodes(terms.nodes));

@@ -175,7 +175,7 @@ fn a_restored_vm_has_its_rules() {
     let record = world.vm(db).clone();
     let deletion = delete(&mut world, db);
     set_rule(&mut world, "apart", Some(apart(db)));
-    assert_eq!(world.state.member_label(db), "db (absent)");
+    assert_eq!(world.state.member_name(db), "db");
 
     // A VM that arrives from another cluster is placed before it has a record.
     let arriving = Vm {
