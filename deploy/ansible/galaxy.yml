@@ -1,7 +1,7 @@
 # The metadata of the Ansible collection baton.cluster.
 namespace: baton
 name: cluster
-version: 0.3.0
+version: 0.4.0
 description: Manage the VMs and nodes of a Baton cluster
 readme: README.md
 authors: [The Baton developers]
