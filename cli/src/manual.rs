@@ -131,7 +131,7 @@ fn sources(path: PathBuf) -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_message_points_to_a_moved_page() {
+fn every_page_in_a_message_exists() {
     let places = [
         "cli/src",
         "cluster-model/src",
@@ -148,13 +148,14 @@ fn no_message_points_to_a_moved_page() {
     let mut texts: Vec<String> = files.map(read).collect();
     let explained = ERROR_CODES.iter().filter_map(|code| code.manual);
     texts.extend(explained.map(|page| format!("docs/{page}")));
-    let mut moved = pages();
-    moved.retain(|(_, text)| text.starts_with("Moved to "));
-    assert!(!moved.is_empty());
-    for (page, _) in moved {
-        let page = page.strip_prefix(root()).unwrap().to_str().unwrap();
-        let is_named = texts.iter().any(|text| text.contains(page));
-        assert!(!is_named, "{page} has moved; name its new page instead");
+    let is_in_path = |c: char| c.is_ascii_alphanumeric() || "/-.".contains(c);
+    let words = texts.iter().flat_map(|text| text.split(|c| !is_in_path(c)));
+    let words = words.map(|word| word.trim_end_matches('.'));
+    let named = words.filter(|word| word.starts_with("docs/") && word.ends_with(".md"));
+    let named = BTreeSet::from_iter(named);
+    assert!(!named.is_empty());
+    for page in named {
+        assert!(root().join(page).exists(), "{page} does not exist");
     }
 }
 

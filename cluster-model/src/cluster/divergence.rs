@@ -39,7 +39,7 @@ pub fn add_failures(state: &ClusterState, observed: &mut Observed, digests: &[St
             };
             let other = state.node_label(larger[0]);
             let choice = if larger.len() == nodes.len() {
-                "no majority tells which is right, so compare both with `clusterctl --server`; for the wrong one, "
+                "no majority tells which is right, so compare what each node reports; for the wrong one, "
             } else {
                 ""
             };

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the root file system of the acceptance test's hosts: a minimal Debian 13. Needs root.
-# The hosts have no route to a mirror, so the Debian packages that docs/install.md installs are already included.
+# The hosts have no route to a mirror, so the Debian packages that docs/how-to/install.md installs are already included.
 set -eu
 mkdir out
 
