@@ -16,6 +16,8 @@ const EXEMPT: &[&str] = &[
     // Parse errors, which occur before a command exists.
     "replicated/cpu_options.rs",
     "state/port_security.rs",
+    // Advice for replies and alerts, which are worded outside `apply`.
+    "state/volume_risks.rs",
 ];
 
 /// The beginnings of literals that are never stored.
@@ -32,6 +34,8 @@ const NOT_STORED: &[&str] = &[
     // An assertion, and the reason for a lint exception.
     "tokens only grow",
     "the fields have the meanings",
+    // The label of a rule's member in listings.
+    "{} (absent)",
     // A type in a serde attribute.
     "[String; 3]",
     // Parse errors.

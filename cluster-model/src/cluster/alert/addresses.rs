@@ -1,7 +1,7 @@
 //! Finds guests that use the same IP address on one network.
 
+use core::net::IpAddr;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use super::{ActiveAlert, Reader};
 use crate::replicated::event::Object;
