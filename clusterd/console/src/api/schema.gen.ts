@@ -900,7 +900,7 @@ export interface paths {
         };
         /** Returns a VM network. */
         get: operations["NetworkGet"];
-        /** Adds or replaces a VM network. */
+        /** Adds or changes a VM network. */
         put: operations["NetworkSet"];
         post?: never;
         /** Removes a VM network. */
@@ -1209,7 +1209,7 @@ export interface paths {
             cookie?: never;
         };
         get?: never;
-        /** Adds or replaces a tag's quota. */
+        /** Adds or changes a tag's quota. */
         put: operations["QuotaSet"];
         post?: never;
         /** Removes a tag's quota. */
@@ -1417,7 +1417,7 @@ export interface paths {
         };
         /** Returns a placement rule. */
         get: operations["RuleGet"];
-        /** Adds or replaces a placement rule. */
+        /** Adds or changes a placement rule. */
         put: operations["RuleSet"];
         post?: never;
         /** Removes a placement rule. */
@@ -1453,7 +1453,7 @@ export interface paths {
         };
         /** Returns a backup schedule. */
         get: operations["ScheduleGet"];
-        /** Adds or replaces a backup schedule. */
+        /** Adds or changes a backup schedule. */
         put: operations["ScheduleSet"];
         post?: never;
         /** Removes a backup schedule, and keeps its backups. */
@@ -1630,7 +1630,7 @@ export interface paths {
         };
         /** Returns a snapshot schedule. */
         get: operations["SnapshotScheduleGet"];
-        /** Adds or replaces a snapshot schedule. */
+        /** Adds or changes a snapshot schedule. */
         put: operations["SnapshotScheduleSet"];
         post?: never;
         /** Removes a snapshot schedule, and keeps its snapshots. */
@@ -2934,7 +2934,7 @@ export interface components {
             /** @description For a backup: the VM's ID, which a rename does not change, and the snapshot to read. For a validation: the ID of the test VM, once it exists. */
             vm_id: string;
         };
-        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
+        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. The VM's operators can read it. */
         CloudInit: {
             /** @description Raise this to make cloud-init run again at the next start, as on a new instance: it then applies changed data, repeats its first-boot steps and replaces the SSH host keys. Default: the current value, or 0. Needs format level 4. */
             generation: number | null;
@@ -2945,7 +2945,7 @@ export interface components {
             /** @description The user data: `#cloud-config` or a script. */
             user_data: string;
         };
-        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. Anyone who can view the VM can read it. */
+        /** @description The data that cloud-init reads at first boot (NoCloud), up to 32 KiB. The VM's operators can read it. */
         CloudInitInput: {
             /** @description Raise this to make cloud-init run again at the next start, as on a new instance: it then applies changed data, repeats its first-boot steps and replaces the SSH host keys. Default: the current value, or 0. Needs format level 4. */
             generation?: number | null;
@@ -3277,7 +3277,7 @@ export interface components {
         };
         /** @description The virtual hardware of a VM that runs on QEMU. */
         DiskBoot: {
-            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. Needs format level 4. */
             agent_timeout_s: number | null;
             /** @description Tries to boot from CD before the disks. */
             cdrom_first: boolean;
@@ -3285,11 +3285,11 @@ export interface components {
             cdroms: string[];
             /** @description Data for the guest's cloud-init. Default: no data source. */
             cloud_init: components["schemas"]["CloudInit"] | null;
-            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. `VmSet` keeps the current ones if this is unset, and restores the defaults if this is empty. Needs format level 4. */
+            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. Needs format level 4. */
             compute: components["schemas"]["Compute"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu: string | null;
-            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. Needs format level 4. */
             cpu_flags: string | null;
             /** @description The firmware type. */
             firmware: components["schemas"]["Firmware"];
@@ -3305,15 +3305,15 @@ export interface components {
             local_time: boolean;
             /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
             machine_type: string | null;
-            /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
+            /** @description Whether the guest can run VMs of its own. Default: false. Needs format level 4. */
             nested: boolean | null;
-            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. Needs format level 4. */
             network_boot: string | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
             shutdown_timeout_s: number | null;
-            /** @description The system serial number in the SMBIOS tables: up to 255 printable ASCII characters. Default: none. `VmSet` keeps the current one if this is unset, and removes it if this is empty. Needs format level 3. */
+            /** @description The system serial number in the SMBIOS tables: up to 255 printable ASCII characters. Default: none. Needs format level 3. */
             smbios_serial: string | null;
             /** @description Adds a TPM 2.0 device. */
             tpm: boolean;
@@ -3322,7 +3322,7 @@ export interface components {
         };
         /** @description The virtual hardware of a VM that runs on QEMU. */
         DiskBootInput: {
-            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            /** @description Apply `on_crash` when a running guest agent stops answering for this long: 30 to 3600, or 0 for never. Default: never. Needs format level 4. */
             agent_timeout_s?: number | null;
             /** @description Tries to boot from CD before the disks. */
             cdrom_first?: boolean;
@@ -3330,11 +3330,11 @@ export interface components {
             cdroms?: string[];
             /** @description Data for the guest's cloud-init. Default: no data source. */
             cloud_init?: components["schemas"]["CloudInitInput"] | null;
-            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. `VmSet` keeps the current ones if this is unset, and restores the defaults if this is empty. Needs format level 4. */
+            /** @description The CPU topology, memory layout, limits for hot-adding and CPU weight. Needs format level 4. */
             compute?: components["schemas"]["ComputeInput"] | null;
             /** @description A QEMU CPU model, such as `EPYC-Rome-v2`. Default: chosen according to `cpu_model`. */
             cpu?: string | null;
-            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description CPU features to add or remove, such as `+pcid,-avx512f`. Default: none. Needs format level 4. */
             cpu_flags?: string | null;
             /** @description The firmware type. */
             firmware?: components["schemas"]["Firmware"];
@@ -3350,15 +3350,15 @@ export interface components {
             local_time?: boolean;
             /** @description QEMU's versioned machine type, such as `pc-q35-10.0`. Default: the VM's current one, or for a new VM the newest that all its nodes support. */
             machine_type?: string | null;
-            /** @description Whether the guest can run VMs of its own. Default: false; `VmSet` keeps the current value. Needs format level 4. */
+            /** @description Whether the guest can run VMs of its own. Default: false. Needs format level 4. */
             nested?: boolean | null;
-            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. `VmSet` keeps the current value if this is unset. Needs format level 4. */
+            /** @description Boots from the NICs (PXE): `first` before the disks and CDs, `last` after them, or `off`. Default: `off`. Needs format level 4. */
             network_boot?: string | null;
             /** @description The guest operating system. It selects Windows-specific hardware, and the profile for `os_defaults`. */
             os?: components["schemas"]["Os"];
             /** @description How long a stop waits for the guest before powering it off: 1 to 3600. Default: 300. */
             shutdown_timeout_s?: number | null;
-            /** @description The system serial number in the SMBIOS tables: up to 255 printable ASCII characters. Default: none. `VmSet` keeps the current one if this is unset, and removes it if this is empty. Needs format level 3. */
+            /** @description The system serial number in the SMBIOS tables: up to 255 printable ASCII characters. Default: none. Needs format level 3. */
             smbios_serial?: string | null;
             /** @description Adds a TPM 2.0 device. */
             tpm?: boolean;
@@ -3427,15 +3427,15 @@ export interface components {
             existing: boolean;
             /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
             image: string;
-            /** @description Limits a QEMU guest's I/O. `VmSet` keeps the current limits if this is unset, and otherwise replaces all of them. Needs format level 4. */
+            /** @description Limits a QEMU guest's I/O. Needs format level 4. */
             limits: components["schemas"]["DiskLimits"] | null;
             /** @description Makes a new disk of a QEMU guest keep sharing `image`, which then cannot be deleted. Otherwise the disk is filled in the background. Ignored for a disk that exists. Needs format level 4. */
             linked: boolean | null;
             /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
             path: string;
-            /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. `VmSet` keeps the current value if this is unset. Needs format level 3. */
+            /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. Needs format level 3. */
             read_only: boolean | null;
-            /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. `VmSet` keeps the current one if this is unset. Needs format level 3. */
+            /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. Needs format level 3. */
             serial: string | null;
             /**
              * Format: int64
@@ -3455,15 +3455,15 @@ export interface components {
             existing?: boolean;
             /** @description The initial contents: the name of an image, or the absolute path of a raw or qcow2 file on the nodes. Default: blank. */
             image?: string;
-            /** @description Limits a QEMU guest's I/O. `VmSet` keeps the current limits if this is unset, and otherwise replaces all of them. Needs format level 4. */
+            /** @description Limits a QEMU guest's I/O. Needs format level 4. */
             limits?: components["schemas"]["DiskLimitsInput"] | null;
             /** @description Makes a new disk of a QEMU guest keep sharing `image`, which then cannot be deleted. Otherwise the disk is filled in the background. Ignored for a disk that exists. Needs format level 4. */
             linked?: boolean | null;
             /** @description The file's name on the volume. Default: the cluster chooses one for a new disk. */
             path?: string;
-            /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. `VmSet` keeps the current value if this is unset. Needs format level 3. */
+            /** @description Prevents a QEMU guest from writing to the disk. Not available on `sata`. Needs format level 3. */
             read_only?: boolean | null;
-            /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. `VmSet` keeps the current one if this is unset. Needs format level 3. */
+            /** @description The serial number that a QEMU guest sees: up to 20 letters, digits, spaces, `-`, `_`, `.` or `+`, or 36 on `scsi`. Default, or if empty: `disk-SLOT`. Needs format level 3. */
             serial?: string | null;
             /**
              * Format: int64
@@ -3813,7 +3813,7 @@ export interface components {
              */
             rearms_at: string | null;
             reserve_why_not: string;
-            /** @description The setting `storage_leases`. */
+            /** @description Whether VMs on fenced storage keep running without a quorum. Always true from format level 6. */
             storage_leases: boolean;
             /** @description Whether every VM would restart after the loss of any one node, and otherwise a counter-example. */
             tolerates_one_loss: boolean;
@@ -4244,7 +4244,7 @@ export interface components {
                 [key: string]: string;
             };
             name: string;
-            /** @description Applies to each of its NICs. An existing network keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            /** @description Applies to each of its NICs. Needs format level 5. */
             security: components["schemas"]["PortSecurity"] | null;
             /** @description The VLAN of its guests. */
             vlan: number | null;
@@ -4263,7 +4263,7 @@ export interface components {
                 [key: string]: string;
             };
             name?: string;
-            /** @description Applies to each of its NICs. An existing network keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            /** @description Applies to each of its NICs. Needs format level 5. */
             security?: components["schemas"]["PortSecurityInput"] | null;
             /** @description The VLAN of its guests. */
             vlan?: number | null;
@@ -4288,7 +4288,7 @@ export interface components {
         NicSpec: {
             /** @description The name of a cluster network, or of a bridge that exists on each node. Required. */
             bridge: string;
-            /** @description Disconnects the NIC of a QEMU guest: it has no link and passes no traffic. `VmSet` keeps the current value if this is unset. Needs format level 3. */
+            /** @description Disconnects the NIC of a QEMU guest: it has no link and passes no traffic. Needs format level 3. */
             link_down: boolean | null;
             /** @description The MAC address. Default: generated. */
             mac: string;
@@ -4298,12 +4298,14 @@ export interface components {
             model: components["schemas"]["NicModel"];
             /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
             mtu: number | null;
-            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
+            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. Needs format level 4. */
             rate_bytes_s: number | null;
-            /** @description Applies in addition to the network's. An existing NIC keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            /** @description Applies in addition to the network's. Needs format level 5. */
             security: components["schemas"]["PortSecurity"] | null;
-            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. Needs format level 4. */
             trunks: string | null;
+            /** @description Lets the guest use other MAC addresses, as a router or nested host does, and a team's guest act as a DHCP server or router. Teams cannot set it. Default: false for a new NIC; an existing one keeps its value. Needs format level 6, and a NIC that was added below that level has neither a value nor guards. */
+            trusted: boolean | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
             vlan: number | null;
         };
@@ -4311,7 +4313,7 @@ export interface components {
         NicSpecInput: {
             /** @description The name of a cluster network, or of a bridge that exists on each node. Required. */
             bridge?: string;
-            /** @description Disconnects the NIC of a QEMU guest: it has no link and passes no traffic. `VmSet` keeps the current value if this is unset. Needs format level 3. */
+            /** @description Disconnects the NIC of a QEMU guest: it has no link and passes no traffic. Needs format level 3. */
             link_down?: boolean | null;
             /** @description The MAC address. Default: generated. */
             mac?: string;
@@ -4321,12 +4323,14 @@ export interface components {
             model?: components["schemas"]["NicModel"];
             /** @description The MTU advertised to the guest, 576 to 65521. Needs `virtio` and hardware revision 2 or later. */
             mtu?: number | null;
-            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. `VmSet` keeps the current limit if this is unset. Needs format level 4. */
+            /** @description Limits a QEMU guest's traffic in each direction: 125000 (1 Mbit/s) or more, or 0 for no limit. Needs format level 4. */
             rate_bytes_s?: number | null;
-            /** @description Applies in addition to the network's. An existing NIC keeps its settings if this is unset, and loses them if this is empty. Needs format level 5. */
+            /** @description Applies in addition to the network's. Needs format level 5. */
             security?: components["schemas"]["PortSecurityInput"] | null;
-            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description The VLANs that a QEMU guest sends and receives with their tags, such as `10,20-29`. Untagged frames belong to `vlan`. Needs format level 4. */
             trunks?: string | null;
+            /** @description Lets the guest use other MAC addresses, as a router or nested host does, and a team's guest act as a DHCP server or router. Teams cannot set it. Default: false for a new NIC; an existing one keeps its value. Needs format level 6, and a NIC that was added below that level has neither a value nor guards. */
+            trusted?: boolean | null;
             /** @description The VLAN ID, 1 to 4094. The guest sees untagged traffic. */
             vlan?: number | null;
         };
@@ -5289,12 +5293,8 @@ export interface components {
             drain_tries_max: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms: number | null;
-            /** @description Whether a disk gets a full copy of its image before its VM starts, unless it is linked. */
-            full_copies: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms: number | null;
-            /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
-            hide_user_data: boolean | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest: string | null;
             /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
@@ -5325,16 +5325,10 @@ export interface components {
             migrations_out_max: number | null;
             /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s: number | null;
-            /** @description Whether a team without lists is denied all networks, VLANs and volumes. */
-            restrict_teams: boolean | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min: number | null;
-            /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
-            skip_space_check: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
-            /** @description Whether VMs on fenced storage keep running without a quorum. */
-            storage_leases: boolean | null;
             /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
@@ -5386,12 +5380,8 @@ export interface components {
             drain_tries_max?: number | null;
             /** @description How long after its last successful lease renewal a node pauses the VMs that have no storage lease. Allowed values: 3 × `heartbeat_ms` to 600000. */
             freeze_ms?: number | null;
-            /** @description Whether a disk gets a full copy of its image before its VM starts, unless it is linked. */
-            full_copies?: boolean | null;
             /** @description The interval at which each node renews its lease. Allowed values: 100 to 60000. */
             heartbeat_ms?: number | null;
-            /** @description Whether viewers are prevented from reading cloud-init data and kernel command lines. */
-            hide_user_data?: boolean | null;
             /** @description The convergence policy, for guests that write memory faster than it is copied. Allowed values: `slow`, `leave`, `stop`, `post-copy`. */
             hot_guest?: string | null;
             /** @description How long a node must be isolated before its VMs are restarted, if the response is `restart`. Allowed values: 0 to 86400. 0: at once. */
@@ -5422,16 +5412,10 @@ export interface components {
             migrations_out_max?: number | null;
             /** @description How long a quarantine lasts after the node's last loss. Allowed values: 0 to 2592000. 0: until uncordoned. */
             quarantine_s?: number | null;
-            /** @description Whether a team without lists is denied all networks, VLANs and volumes. */
-            restrict_teams?: boolean | null;
             /** @description The minimum wait between fencing a lost node's disks and restarting its VM. Allowed values: 1000 to 600000. */
             settle_ms_min?: number | null;
-            /** @description Whether copies may use the free space that is reserved for guests and for the trash. */
-            skip_space_check?: boolean | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
-            /** @description Whether VMs on fenced storage keep running without a quorum. */
-            storage_leases?: boolean | null;
             /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
             trash_retention_s?: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
@@ -5608,7 +5592,7 @@ export interface components {
             /** @description Unset if the team has no lists. */
             lists: components["schemas"]["TeamLists"] | null;
             tag: string;
-            /** @description Whether it may use any network, bridge, VLAN and volume: it has no lists, and `restrict_teams` is off. */
+            /** @description Whether it may use any network, bridge, VLAN and volume: it has no lists, in an upgraded cluster below format level 6. */
             unrestricted: boolean;
         };
         /** @description Reply to Admin.TokenCreate. */
@@ -5673,11 +5657,11 @@ export interface components {
             deletion: number;
             /**
              * Format: int64
-             * @description The approximate time until it is deleted permanently. That happens earlier if the volume is almost full.
+             * @description The approximate time until it is deleted permanently. That happens earlier if running guests need the space.
              */
             expires_in_s: number;
             path: string;
-            /** @description Why it is in the trash: `vm-deleted`, `disk-replaced`, `disk-moved`, `image-deleted` or `file-deleted`. */
+            /** @description Why it is in the trash: `vm-deleted`, `disk-replaced`, `disk-moved`, `image-deleted` or `file-deleted`; or `snapshot`, for a file that returns with the disks of its deletion. */
             reason: string;
             /** Format: int64 */
             size_bytes: number;
@@ -5759,8 +5743,6 @@ export interface components {
             growth: components["schemas"]["DiskGrowth"][];
             /** @description Unset in a dry run, and below level 3. */
             operation: components["schemas"]["OperationView"] | null;
-            /** @description The files in the trash that are deleted permanently, because new disks take their names. */
-            purged: string[];
         };
         /** @description Reply to Operations.VmBackupList. */
         VmBackupListReply: {
@@ -6011,7 +5993,7 @@ export interface components {
             nic_slots: number[];
             /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
             nics: components["schemas"]["NicSpec"][];
-            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Default: the VM's current notes; an empty text removes them. Needs format level 4. */
+            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Needs format level 4. */
             notes: string | null;
             /** @description The action when the guest or its VMM process crashes. */
             on_crash: components["schemas"]["OnEnd"];
@@ -6023,9 +6005,9 @@ export interface components {
             os_defaults: components["schemas"]["OsDefaults"] | null;
             /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
             priority: number | null;
-            /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
+            /** @description Refuse to delete the VM. A clone is not protected. Needs format level 4. */
             protected: boolean | null;
-            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. Needs format level 4. */
             san: components["schemas"]["San"] | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling: components["schemas"]["SchedulingPolicy"] | null;
@@ -6074,7 +6056,7 @@ export interface components {
             nic_slots?: number[];
             /** @description The network interfaces: up to 8. The built-in VMM allows 9 disks and NICs in total. */
             nics?: components["schemas"]["NicSpecInput"][];
-            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Default: the VM's current notes; an empty text removes them. Needs format level 4. */
+            /** @description Free text of up to 8 KiB, which anyone who can view the VM can read. Needs format level 4. */
             notes?: string | null;
             /** @description The action when the guest or its VMM process crashes. */
             on_crash?: components["schemas"]["OnEnd"];
@@ -6086,9 +6068,9 @@ export interface components {
             os_defaults?: components["schemas"]["OsDefaultsInput"] | null;
             /** @description 0 to 1000. VMs with a higher priority are started, migrated and kept running first. Default: 500. */
             priority?: number | null;
-            /** @description Refuse to delete the VM. A clone is not protected. Default: the VM's current setting, or false for a new VM. Needs format level 4. */
+            /** @description Refuse to delete the VM. A clone is not protected. Needs format level 4. */
             protected?: boolean | null;
-            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. `VmSet` keeps the current ones if this is unset, and removes them if this is empty. Needs format level 4. */
+            /** @description Pass-through LUNs and virtual Fibre Channel adapters, for a VM that boots from disk. Only an admin without tags may add them. Needs format level 4. */
             san?: components["schemas"]["SanInput"] | null;
             /** @description How drains, the load balancer and failover treat the VM. Needs level 3. */
             scheduling?: components["schemas"]["SchedulingPolicyInput"] | null;
@@ -6254,6 +6236,8 @@ export interface components {
             name?: string;
             /** @description The nodes that can access the volume. Empty: all nodes. */
             nodes?: string[];
+            /** @description Declare that the storage's write cache survives a power failure. Otherwise, a volume whose flushes are too fast to have stored anything is refused. */
+            protected_cache?: boolean;
             /** @description The nodes whose hosts serve the volume, such as an NFS server. Not for an RBD pool, whose nodes Ceph reports. */
             served_by?: string[];
             /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
@@ -6437,6 +6421,8 @@ export interface components {
         "If-None-Match": string;
         /** @description Resume after the event with this ID. */
         "Last-Event-ID": string;
+        /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+        clear: string;
         /** @description Return only these comma-separated fields, such as `vms.name,vms.state`. */
         fields: string;
         /** @description Why the change is made, for events and the audit log. */
@@ -6771,12 +6757,16 @@ export interface operations {
                 "application/json": {
                     /** @description The key of an encrypted backup, if the cluster does not store it. Needs format level 4. */
                     backup_key?: string;
+                    /** @description Keep the NICs connected, and keep all tags, although the original VM still exists. Default: such a copy is disconnected, and has only the tags of teams. */
+                    connect?: boolean;
                     /** @description The volume that holds it or, for administrators, the URL of another cluster's volume. Empty for an upload. */
                     from?: string;
-                    /** @description Replace the disks and hardware of the stopped VM `name`, which keeps its identity and loses its snapshots. Its disks go to the trash, and the new ones are on the same volumes by default. Needs format level 4. */
+                    /** @description Replace the disks and hardware of the stopped VM `name`, which keeps its identity. Its disks and snapshots go to the trash, and the new ones are on the same volumes by default. Needs format level 4. */
                     in_place?: boolean;
                     /** @description Default: the VM's name in the backup. Under another name, the VM gets a new UUID and MAC addresses. */
                     name?: string;
+                    /** @description Also use the space that is reserved for guests and the trash. Administrators only. Needs format level 6. */
+                    skip_space_check?: boolean;
                     start?: boolean;
                     /** @description The volume for all disks. Default: the volumes named in the backup. */
                     volume?: string;
@@ -7739,6 +7729,7 @@ export interface operations {
     ImageDelete: {
         parameters: {
             query?: {
+                purge?: boolean;
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
             };
@@ -8107,6 +8098,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -8118,7 +8111,7 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description If unset, the settings are removed. */
+                    /** @description Unset fields keep their values; see `Change.clear`. Without this and `password`, the settings are removed. */
                     mail: components["schemas"]["MailSettingsInput"] | null;
                     /** @description The password of `user`. If unset, the stored one is kept, provided that only the sender and the recipients change. */
                     password?: string | null;
@@ -8455,6 +8448,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -9142,6 +9137,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -9234,6 +9231,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -9308,6 +9307,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -9528,6 +9529,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Allow a lower `keep` that permanently deletes recovery points. */
+                    prune?: boolean;
                     retention?: components["schemas"]["ReplicaRetentionInput"] | null;
                     selection?: components["schemas"]["ReplicaSelectionInput"] | null;
                     sending?: components["schemas"]["ReplicaSendingInput"] | null;
@@ -9686,6 +9689,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -9806,8 +9811,11 @@ export interface operations {
     ScheduleSet: {
         parameters: {
             query?: {
+                prune?: boolean;
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -10133,6 +10141,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -10146,7 +10156,7 @@ export interface operations {
                 "application/json": {
                     /** @description The password of `bind_user`. Unset keeps the stored one, unless the servers, their authorities or the account change. */
                     bind_password?: string | null;
-                    /** @description Unset removes the directory, and ends its users' sessions. */
+                    /** @description Without this and `bind_password`, the directory is removed, which ends its users' sessions. */
                     directory: components["schemas"]["DirectorySettingsInput"] | null;
                     /** @description Saves the settings even if no server accepts them. */
                     skip_check?: boolean;
@@ -10229,6 +10239,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -10242,7 +10254,7 @@ export interface operations {
                 "application/json": {
                     /** @description Empty for a public client. Unset keeps the stored secret, unless the issuer, its authorities or the client change. */
                     client_secret?: string | null;
-                    /** @description Unset removes the provider. A change of the issuer, the client or the groups ends its users' sessions. */
+                    /** @description Without this and `client_secret`, the provider is removed. A change of the issuer, the client or the groups ends its users' sessions. */
                     oidc: components["schemas"]["OidcSettingsInput"] | null;
                     /** @description Saves the settings even if the provider does not answer. */
                     skip_check?: boolean;
@@ -10350,8 +10362,11 @@ export interface operations {
     SnapshotScheduleSet: {
         parameters: {
             query?: {
+                prune?: boolean;
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -10445,6 +10460,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -11089,6 +11106,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -11108,9 +11127,11 @@ export interface operations {
                 "application/json": {
                     /** @description If set, the VM must still have this `VmView.defined`. */
                     defined?: number | null;
+                    /** @description Allow `spec.disks` to omit disks that the VM has. They are detached, and their files are kept. */
+                    detach_disks?: boolean;
                     /** @description Only return the result. */
                     dry_run?: boolean;
-                    /** @description Disks without a path and NICs without a MAC address match existing ones by serial, slot, network or order. */
+                    /** @description Unset fields keep their values; see `Change.clear`. Disks without a path and NICs without a MAC address match existing ones by serial, slot, network or order. */
                     spec?: components["schemas"]["VmSpecInput"] | null;
                     /** @description Whether a new VM starts. */
                     start?: boolean;
@@ -11170,6 +11191,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -11190,11 +11213,13 @@ export interface operations {
                      * @description With `spec`: the VmView.defined on which it is based. The request fails if the VM has changed since.
                      */
                     defined?: number;
+                    /** @description Allow `spec.disks` to omit disks that the VM has. They are detached, and their files are kept. */
+                    detach_disks?: boolean;
                     /** @description Only return the result. */
                     dry_run?: boolean;
                     /** @description The new name. Empty: unchanged. */
                     rename?: string;
-                    /** @description Replaces the whole configuration, if set. The files of omitted disks are kept. */
+                    /** @description Changes the configuration, if set. Unset fields keep their values; see `Change.clear`. */
                     spec?: components["schemas"]["VmSpecInput"] | null;
                     /** @description Individual changes, applied after `spec`. */
                     vm?: components["schemas"]["VmChangeInput"] | null;
@@ -11363,13 +11388,15 @@ export interface operations {
                 "application/json": {
                     /** @description New cloud-init data. Without user data, keys or a password, the copy keeps the original's user data. It never keeps the original's network configuration. */
                     cloud_init?: components["schemas"]["CloudInitInput"] | null;
+                    /** @description Keep the NICs connected, and keep all tags. Default: a copy without cloud-init data is disconnected. */
+                    connect?: boolean;
                     /** @description The name of the copy. */
                     name?: string;
                     /** @description Give the copy no tags. */
                     no_tags?: boolean;
                     /** @description Also start the copy. */
                     start?: boolean;
-                    /** @description The copy's tags. Default: the original's. */
+                    /** @description The copy's tags. Default: the original's, or only those of teams if the copy is disconnected. */
                     tags?: string[];
                     /** @description The volume for all disks. Default: each disk's own. */
                     volume?: string;
@@ -11485,6 +11512,8 @@ export interface operations {
             query?: {
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
+                /** @description Omitted fields keep their values, and an empty value clears one. For clients that cannot send an empty value: clear these comma-separated fields, or with `*` all that the body omits. */
+                clear?: components["parameters"]["clear"];
             };
             header?: {
                 /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
@@ -12465,6 +12494,8 @@ export interface operations {
                     name?: string;
                     /** @description The nodes that can access the volume. Empty: all nodes. */
                     nodes?: string[];
+                    /** @description Declare that the storage's write cache survives a power failure. Otherwise, a volume whose flushes are too fast to have stored anything is refused. */
+                    protected_cache?: boolean;
                     /** @description The nodes whose hosts serve the volume, such as an NFS server. Not for an RBD pool, whose nodes Ceph reports. */
                     served_by?: string[];
                     /** @description The CA certificates (PEM) for the server. If set, all connections require TLS. */
@@ -12575,6 +12606,8 @@ export interface operations {
                     mount_in_clear?: boolean;
                     /** @description The nodes that reach the volume from now on. It cannot be combined with other changes. Empty: no change. */
                     nodes?: string[];
+                    /** @description Whether the storage's write cache survives a power failure. It cannot be combined with other changes. Needs format level 6. */
+                    protected_cache?: boolean | null;
                     /** @description The nodes whose hosts serve the volume from now on. It cannot be combined with other changes. Empty: no change. */
                     served_by?: string[];
                     /** @description The CA certificates for the server, in PEM. Default: the current ones, unless the URL has `tls=off`. */
@@ -12724,9 +12757,11 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
-                    /** @description True retains the file; false deletes it, or moves it to the trash if the cluster has one. */
+                    /** @description True retains the file; false moves it to the trash. */
                     keep?: boolean;
                     path?: string;
+                    /** @description Delete the file permanently instead of moving it to the trash. */
+                    purge?: boolean;
                 };
             };
         };
@@ -12879,6 +12914,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description The names of the VMs to take over. Default: all that the lost cluster has on the volume. */
+                    only?: string[];
                     /** @description The lost cluster, by its name as a remote or its ID. It must not be reachable. */
                     remote?: string;
                 };

@@ -1,2 +1,0 @@
-const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-DaRA0_UN.js","assets/index-C8K6iJ3X.js","assets/index-Le9euc5t.css","assets/plot-CnsZ1jie.css"])))=>i.map(i=>d[i]);
-import{I as e,L as t}from"./index-C8K6iJ3X.js";var n=t(()=>e(()=>import(`./plot-DaRA0_UN.js`),__vite__mapDeps([0,1,2,3])));export{n as t};

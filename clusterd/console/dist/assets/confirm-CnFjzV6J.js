@@ -1,1 +1,0 @@
-import{Dt as e,Et as t,cn as n,fn as r}from"./index-C8K6iJ3X.js";function i({text:i,run:a,done:o,...s}){let c=async()=>{await a(),o&&n(o)};e(r(t,{...s,onSubmit:c,children:r(`p`,{children:i})}))}export{i as t};

@@ -1,0 +1,1 @@
+export{t as CreateDialog}from"./dialog-D4S5lT5u.js";

@@ -1,0 +1,1 @@
+export{n as Progress,t as default}from"./operations-ErUOdvx3.js";

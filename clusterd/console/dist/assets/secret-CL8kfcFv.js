@@ -1,1 +1,0 @@
-import{Nt as e,Tt as t,_n as n,fn as r,wt as i}from"./index-C8K6iJ3X.js";function a({title:a,label:o,secret:s,expiresAt:c,children:l}){return r(t,{title:a,children:[r(e,{tone:`warn`,children:[`Copy it now: it cannot be shown again.`,c&&` It expires on ${n(c)}.`]}),r(i,{label:o,text:s}),l]})}export{a as t};
