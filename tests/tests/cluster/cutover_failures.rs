@@ -125,7 +125,7 @@ fn rows_cover_exactly_the_cutover_failpoints() {
         .into_iter()
         .flat_map(failpoints)
         .filter(|name| {
-            !["operation.", "remote.", "replica."]
+            !["operation.", "remote.", "replica.", "settings."]
                 .iter()
                 .any(|it| name.starts_with(it))
         })

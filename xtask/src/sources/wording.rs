@@ -34,8 +34,6 @@ const NOT_STORED: &[&str] = &[
     // An assertion, and the reason for a lint exception.
     "tokens only grow",
     "the fields have the meanings",
-    // The label of a rule's member in listings.
-    "{} (absent)",
     // A type in a serde attribute.
     "[String; 3]",
     // Parse errors.

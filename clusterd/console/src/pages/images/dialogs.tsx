@@ -80,9 +80,7 @@ export function DeleteDialog({ image: { name } }: { image: Schema<"ImageView"> }
       command={clusterctl("image delete", [name], values)}
       onSubmit={() => call("ImageDelete", { path: { image: name }, query: values })}
     >
-      <p>
-        VMs that were created from the image keep their disks. {!values.purge && <TrashRetention files="images" />}
-      </p>
+      <p>VMs that were created from the image keep their disks. {!values.purge && <TrashRetention files="images" />}</p>
       <PurgeField {...field("purge")} />
     </FormDialog>
   );
