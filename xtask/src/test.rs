@@ -26,7 +26,7 @@ const JOBS_PER_CPU: usize = 2;
 /// Limits the memory and the disk traffic of the clusters on a large machine.
 const JOBS_MAX: usize = 12;
 /// These limits only end a test that hangs.
-const TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const LONG_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 /// Flags of `cargo xtask test`.

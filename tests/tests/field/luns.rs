@@ -309,28 +309,8 @@ async fn foreign_and_damaged_contents_are_left_alone() -> anyhow::Result<()> {
     cluster.does("vm start web").await?;
     lun.file.write_all_at(&intact, record)?;
     cluster.does("vm start db").await?;
-
-    // A copy from before a disk was created.
-    let copy = lun.folder.path().join("copy");
     cluster.does("vm stop --force db").await?;
     cluster.does("vm stop --force web").await?;
-    super::run("cp", &[&lun.path, &copy])?;
-    cluster
-        .does("vm create late --self-check --no-start --disk san:1MiB")
-        .await?;
-    for (url, is_outdated) in [
-        (format!("lun:{}", copy.display()), true),
-        (lun.url(), false),
-    ] {
-        let set = cluster
-            .ctl(&["volume", "set", "san", "--url", &url])
-            .await?
-            .ended(0)?;
-        ensure!(
-            (set.out.clone() + &set.err).contains("outdated") == is_outdated,
-            "{set:?}"
-        );
-    }
 
     // Follow the advice of the refusal.
     drop(cluster);

@@ -22,6 +22,9 @@ use crate::admin::{page, views};
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 /// The time that a watcher waits for a finished migration's summary.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that it waits for another cluster to confirm a cutover. That takes a commit in each log, on hosts that the
+/// move has just kept busy.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of views buffered for a slow watcher.
 const QUEUE: usize = 16;
 
@@ -82,6 +85,8 @@ impl AdminService {
                     return;
                 };
                 let (ended, view_is_unfinished) = (!view.cancellable, view.unfinished);
+                let awaits_confirmation =
+                    view.unfinished && view.state() == MigrationState::CutOver;
                 let measured =
                     view.measured || view.stopped || view.state() == MigrationState::Aborted;
                 if last.as_ref() != Some(&view) {
@@ -92,7 +97,12 @@ impl AdminService {
                 }
                 if ended {
                     let since = *ended_since.get_or_insert_with(tokio::time::Instant::now);
-                    if (measured && !view_is_unfinished) || since.elapsed() > SUMMARY_TIMEOUT {
+                    let timeout = if awaits_confirmation {
+                        CONFIRMATION_TIMEOUT
+                    } else {
+                        SUMMARY_TIMEOUT
+                    };
+                    if (measured && !view_is_unfinished) || since.elapsed() > timeout {
                         return;
                     }
                 }
