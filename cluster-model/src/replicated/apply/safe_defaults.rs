@@ -124,6 +124,9 @@ mod tests {
         world.done(Command::RaiseLevel { to: SAFE_DEFAULTS });
         assert_eq!(allowed(&world), [true, false, false, false]);
         assert_eq!(*world.vm(vm), before);
+        // As from a proposer that read the settings before the upgrade.
+        world.settings(|it| it.restrict_teams = false);
+        assert_eq!(allowed(&world), [true, false, false, false]);
         assert!(world.state.settings.storage_leases && world.state.scheduling.had_storage_leases);
     }
 }

@@ -24,6 +24,12 @@ impl ClusterState {
         {
             return super::specs::bad("trash_retention_s", text!(TrashRequired));
         }
+        let stays_restricted =
+            self.level >= crate::feature_levels::SAFE_DEFAULTS && self.settings.restrict_teams;
+        let settings = &Settings {
+            restrict_teams: settings.restrict_teams || stays_restricted,
+            ..settings.clone()
+        };
         let backup_volume = &settings.backup_volume;
         let known = |volume: &Volume| volume.name.as_str() == backup_volume;
         if !backup_volume.is_empty() && !self.volumes.values().any(known) {
