@@ -237,7 +237,7 @@ impl Block {
         }
         let attributes = self.attributes.iter();
         let attributes = attributes.map(|it| {
-            let value = Some(&state[it.name]).filter(|_| !it.is_write_only);
+            let value = (!it.is_write_only).then_some(&state[it.name]);
             (it.name.to_owned(), value.cloned().unwrap_or_default())
         });
         let nested = self.nested.iter().map(

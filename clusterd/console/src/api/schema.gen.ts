@@ -5329,7 +5329,7 @@ export interface components {
             settle_ms_min: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
-            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. */
             trash_retention_s: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies: string | null;
@@ -5416,7 +5416,7 @@ export interface components {
             settle_ms_min?: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
-            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. 0: no trash. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. */
             trash_retention_s?: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies?: string | null;
