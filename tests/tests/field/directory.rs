@@ -361,8 +361,10 @@ impl Site {
         password: Option<&str>,
         skip_check: bool,
     ) -> Result<(), Status> {
+        let mut change = change(None, "test");
+        change.clear.push(proto::update::ALL.into());
         let request = DirectorySetRequest {
-            change: Some(change(None, "test")),
+            change: Some(change),
             directory: Some(settings),
             bind_password: password.map(str::to_owned),
             skip_check,
