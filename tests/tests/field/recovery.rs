@@ -138,7 +138,7 @@ pub(super) async fn restore(
     let with = ["--hosts-are-off", "--recovery-key-file", &key_file];
     let restore = [&restore[..], &with].concat();
     let restored = cluster.ctl_at("n1", &restore).await?.ended(0)?;
-    cluster.refuses("status", "expired").await?;
+    cluster.refuses("status", "E-TOKEN").await?;
     let create = ["token", "create", "admin", "--role", "admin"];
     let token = cluster.ctl_at("n1", &create).await?.ended(0)?.out;
     cluster.local.access_token = Some(proto::token::Secret::from_text(token.trim()));
