@@ -1,4 +1,4 @@
-//! A file that is given to one VM is no image that others can use, and is read anew each time.
+//! A file that is given to one VM is no image that others can use, and is read again each time.
 
 use std::fs::File;
 use std::path::Path;
