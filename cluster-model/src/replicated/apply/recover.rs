@@ -108,6 +108,7 @@ impl ClusterState {
         if self.level >= LOSSLESS_RECOVERY {
             self.keep_every_file(entry);
             self.distrust_disk_sizes();
+            self.search_for_uncreated_disks();
         }
         self.hold_unconfirmed();
         self.vms.update(Key::Replicated, Vm::distrust_replica);

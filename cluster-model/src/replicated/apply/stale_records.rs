@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use super::Entry;
 use super::specs::bad;
-use crate::feature_levels::COMPARED_RECORDS;
+use crate::feature_levels::{COMPARED_RECORDS, SAFE_DEFAULTS};
 use crate::ids::{VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{Object, Severity};
@@ -41,7 +41,12 @@ impl Vm {
         self.stale.take_if(|stale| {
             let is_used = |volume: &VolumeId| disks.iter().any(|disk| disk.volume == *volume);
             stale.unchecked.retain(is_used);
-            stale.unchecked.is_empty() && stale.changes.is_empty() && !stale.lacks_revert
+            // The definition beside any existing disk lists all the others.
+            if disks.iter().any(|disk| disk.made) || !stale.changes.is_empty() {
+                stale.unsearched.clear();
+            }
+            let is_compared = stale.unchecked.is_empty() && stale.unsearched.is_empty();
+            is_compared && stale.changes.is_empty() && !stale.lacks_revert
         });
     }
 
@@ -51,6 +56,10 @@ impl Vm {
             // A lost revert is shown last, and can be accepted only then.
             stale.lacks_revert &= !(stale.unchecked.is_empty() && stale.changes.is_empty());
             stale.changes = Default::default();
+            // A volume that holds none of the disks may be gone for good.
+            if stale.unchecked.is_empty() {
+                stale.unsearched.clear();
+            }
         }
         self.review_staleness();
     }
@@ -87,6 +96,7 @@ impl ClusterState {
             since: entry.index,
             at_ms: entry.at_ms,
             unchecked,
+            unsearched: BTreeSet::new(),
             changes: Default::default(),
             may_be_claimed: vm.disks.iter().any(|disk| !has_files(&disk.volume)),
             search: None,
@@ -94,6 +104,19 @@ impl ClusterState {
         }));
         vm.distrust_preparation();
         vm.review_staleness();
+    }
+
+    /// Makes each recovered VM without a created disk wait for all unmeasured volumes, so that it cannot start blank.
+    pub(super) fn search_for_uncreated_disks(&mut self) {
+        if self.level < SAFE_DEFAULTS {
+            return;
+        }
+        for vm in self.vms.values_mut() {
+            if let Some(stale) = vm.stale.as_deref_mut() {
+                stale.unsearched = &self.unmeasured_volumes - &stale.unchecked;
+            }
+            vm.review_staleness();
+        }
     }
 
     /// Keeps files that only a stale record describes. Those on shared volumes may belong to another cluster, and are
@@ -133,8 +156,8 @@ impl ClusterState {
     ) -> BTreeSet<VmId> {
         let (mut compared, mut held) = (BTreeSet::new(), Vec::new());
         for vm in self.vms.values_mut() {
-            let Some(stale) = (vm.stale.as_mut()).filter(|it| it.unchecked.contains(&volume))
-            else {
+            let waits = vm.unchecked_volumes().any(|it| it == volume);
+            let Some(stale) = vm.stale.as_mut().filter(|_| waits) else {
                 continue;
             };
             let Some(comparison) = comparison.filter(|it| it.as_of >= stale.since) else {
@@ -142,6 +165,7 @@ impl ClusterState {
                 continue;
             };
             stale.unchecked.remove(&volume);
+            stale.unsearched.remove(&volume);
             stale.may_be_claimed |= !comparison.unclaimed.contains(&vm.id);
             if stale.unchecked.is_empty() && !stale.may_be_claimed {
                 vm.unheard = None;
@@ -180,7 +204,11 @@ impl ClusterState {
     /// Returns the reason that a VM waits for a comparison, if it does.
     pub(crate) fn comparison_wait(&self, vm: &Vm) -> Option<String> {
         let volume = self.volume_label(vm.unchecked_volumes().next()?);
-        Some(text!(RecordUnchecked, vm = vm.name, volume))
+        Some(if vm.stale.as_ref()?.unchecked.is_empty() {
+            text!(DisksMayHaveMoved, vm = vm.name, volume)
+        } else {
+            text!(RecordUnchecked, vm = vm.name, volume)
+        })
     }
 
     /// Explains why a stale record cannot be used yet.

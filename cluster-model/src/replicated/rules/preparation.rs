@@ -68,9 +68,8 @@ impl ClusterState {
             || self.open_migration(vm.id).is_some()
             || (self.open_operations())
                 .any(|it| matches!(it.task, Task::MoveDisks { vm: moved, .. } if moved == vm.id));
-        Some(if let Some(volume) = vm.unchecked_volumes().next() {
-            let volume = self.volume_label(volume);
-            Waiting(text!(RecordUnchecked, vm = name, volume))
+        Some(if let Some(reason) = self.comparison_wait(vm) {
+            Waiting(reason)
         } else if vm.preparation_fills() {
             self.fill_obstacle(vm).map_or(Running(node.id), Waiting)
         } else if is_moving {

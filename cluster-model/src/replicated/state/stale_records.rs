@@ -17,6 +17,10 @@ pub struct StaleRecord {
     pub(crate) at_ms: u64,
     /// The volumes that the record has yet to be compared with.
     pub(crate) unchecked: BTreeSet<VolumeId>,
+    /// The other volumes that have yet to be searched, because none of its disks is known to exist. A lost log may
+    /// have created the disks, and moved them there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unsearched: BTreeSet<VolumeId>,
     /// The differences found so far, until an administrator accepts the disks.
     pub(crate) changes: DiskChanges,
     /// Whether a disk may have been claimed under a token that the recovered log does not know.
@@ -157,6 +161,8 @@ impl Vm {
 
     /// The volumes that the record has yet to be compared with.
     pub(crate) fn unchecked_volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
-        self.stale.iter().flat_map(|it| &it.unchecked).copied()
+        let stale = self.stale.iter();
+        let volumes = stale.flat_map(|it| it.unchecked.iter().chain(&it.unsearched));
+        volumes.copied()
     }
 }

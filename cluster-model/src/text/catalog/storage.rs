@@ -243,6 +243,8 @@ messages! {
     // apply/stale_records.rs
     RecordUnchecked(vm, volume)
         "the record of {vm} may be older than its files, and no node has compared it with volume {volume} yet; check that a node reaches the volume: clusterctl volume list"
+    DisksMayHaveMoved(vm, volume)
+        "the disks of {vm} may have been created and moved after the recovered state, and no node has searched volume {volume} yet; check that a node reaches the volume, or else start with new disks: clusterctl vm set {vm} --accept-disks"
     StoredDisksDiffer(vm, found)
         "its definition on the storage lists other disks than the cluster's record, which may be older. {found}When the disks are right, run: clusterctl vm set {vm} --accept-disks"
     DisksAddedLater(vm, disks)

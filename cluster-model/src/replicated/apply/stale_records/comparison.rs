@@ -182,8 +182,11 @@ impl ClusterState {
             let name = volume_of(disk).map_or(disk.volume_name.as_str(), |it| it.name.as_str());
             format!("{name}:{}", disk.path)
         });
+        // A definition on a volume that the record does not use shows that the disks were created.
+        let has_moved = vm.disks.iter().all(|disk| disk.volume != volume);
         let removed = wanted.iter().enumerate().filter(|&(at, known)| {
-            (known.made || is_listed(known, volume, listing)) && !is_defined(known) && !is_copy(at)
+            let has_file = known.made || has_moved || is_listed(known, volume, listing);
+            has_file && !is_defined(known) && !is_copy(at)
         });
         let removed =
             removed.map(|(_, it)| format!("{}:{}", self.volume_label(it.volume), it.path));

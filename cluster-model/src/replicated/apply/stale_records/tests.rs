@@ -298,3 +298,38 @@ fn the_disks_of_an_unfenced_vm_are_corrected_before_they_are_accepted() {
     assert!(scene.world.vm(vm).is_held());
     assert_eq!(scene.world.vm(vm).disks.len(), 2);
 }
+
+#[test]
+fn an_uncreated_disk_is_sought_on_every_volume() {
+    let mut scene = recovered(6);
+    scene.world.desire(scene.vm, Desired::Running);
+    let mut created = Scene {
+        world: scene.world.clone(),
+        ..scene
+    };
+    created.compare(&[scene.path(0), scene.path(1)]);
+    assert!(created.starts());
+
+    scene.compare(&[]);
+    assert!(!scene.starts() && scene.alerts().contains("searched volume other"));
+    let after = |listing: &VolumeListing| {
+        let mut world = scene.world.clone();
+        world.done(world.state.compare_volume(scene.other, listing));
+        Scene { world, ..scene }
+    };
+    assert!(after(&VolumeListing::default()).starts());
+
+    let mut listing = scene.listing(&["db.m20.raw".into()]);
+    for disk in listing.definitions.values_mut().flatten() {
+        let volume = &scene.world.state.volumes[&scene.other];
+        disk.volume_uuid.clone_from(&volume.uuid);
+    }
+    let moved = after(&listing);
+    let alerts = moved.alerts();
+    assert!(!moved.starts());
+    assert!(alerts.contains("moved to other:db.m20.raw"), "{alerts}");
+
+    // The other volume is gone for good.
+    scene.world.accept_disks(scene.vm);
+    assert!(scene.starts());
+}
