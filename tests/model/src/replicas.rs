@@ -1,4 +1,4 @@
-//! A model of a VM and its replica at two sites, whose logs can each be restored from a backup.
+//! A model of a VM and its replica at two sites, whose logs can each be restored from a backup or rebuilt by a scan.
 //!
 //! ```text
 //!  a role change   log ► stop the guest ► record on the volume ► answer the peer, run the guest or accept data
@@ -14,12 +14,14 @@
 //! Every step can wait for any length of time, which is how a link fails. A block can arrive late and repeatedly.
 //!
 //! **Assumptions:** a restore ends the site's guest, and leaves its volume, its snapshots and a pending revert as they are.
-//! Each site has one writer at a time, which the other models establish with tokens and fences.
+//! The VM's definition on the volume is current. Each site has one writer at a time, which the other models establish
+//! with tokens and fences.
 //!
 //! **Not modeled:** several disks, older points, and retention. Liveness is not checked, apart from the reachability of goals.
 
 mod data;
 mod properties;
+mod recovery;
 mod roles;
 mod rules;
 mod scenarios;
@@ -30,7 +32,7 @@ use stateright::{Model, Property};
 
 pub(crate) use rules::Rule;
 use scenarios::Scenario;
-use state::{SITES, State};
+use state::{Record, SITES, State};
 use step::{Action, Step};
 
 use crate::suite::Suite;
@@ -88,6 +90,8 @@ impl Model for Replicas {
 
     fn next_state(&self, state: &State, Step { site, action }: Step) -> Option<State> {
         let mut next = *state;
+        let has_record = state.sites[site].log.record == Record::Replicated;
+        require(has_record || action.needs_no_record())?;
         match action {
             Action::Start => self.start(&mut next, site),
             Action::Stop => next.stop(site),
@@ -95,12 +99,17 @@ impl Model for Replicas {
             Action::Switch => self.switch(&mut next, site),
             Action::Consent => next.consent(site),
             Action::Record => self.record(&mut next, site),
-            Action::Hear => self.hear(&mut next, site),
+            Action::Hear if has_record => self.hear(&mut next, site),
+            Action::Hear => self.hear_of_primary(&mut next, site),
             Action::HearForgery => self.hear_forgery(&mut next, site),
             Action::GiveUp => next.give_up(site),
             Action::LosePower => self.lose_power(&mut next, site),
             Action::BackUp => next.back_up(site),
             Action::Restore => self.restore(&mut next, site),
+            Action::RestoreEarlier => next.lose_record(site, Record::Restored),
+            Action::Scan => next.lose_record(site, Record::Scanned),
+            Action::ReadDefinition => self.read_definition(&mut next, site),
+            Action::Accept => self.accept(&mut next, site),
             Action::Write(block) => next.write(site, block),
             Action::Capture => self.capture(&mut next, site),
             Action::Release => next.release(site),

@@ -78,7 +78,7 @@ impl Replicas {
     /// The first step of a start.
     pub(super) fn revert(&self, state: &mut State, id: SiteId) -> Option<()> {
         let site = &mut state.sites[id];
-        require(self.obeys(Rule::RecordBeforeStart, site.is_recorded()))?;
+        require(site.is_ordinary() || self.obeys(Rule::RecordBeforeStart, site.is_recorded()))?;
         require(std::mem::take(&mut site.volume.reverts))?;
         site.volume.disk = site.volume.point;
         state.history.has_lost_write |= state.history.has_unkept_writes[id];

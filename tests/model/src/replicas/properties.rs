@@ -16,10 +16,12 @@ pub(super) const INVARIANTS: [Condition; 6] = [
 ];
 
 /// A site may run a superseded copy if it had power at the failover, if its wait has ended, or if it does not consent.
+/// An administrator may also release a held copy.
 pub(super) const ONE_COPY: Condition = ("two copies run only until the sites meet", |_, state| {
     let [first, second] = state.sites.map(|it| it.volume.role.term);
     let superseded = usize::from(second < first);
-    !state.sites.iter().all(|it| it.is_running) || state.history.may_overlap[superseded]
+    let is_allowed = state.history.may_overlap[superseded] || state.history.has_accepted_copy;
+    !state.sites.iter().all(|it| it.is_running) || is_allowed
 });
 
 pub(super) const LASTING_ROLE: Condition = (
@@ -77,6 +79,10 @@ pub(super) const REVERSED: Condition = (
 pub(super) const BACK: Condition = ("the VM runs at the first site again", |_, state| {
     let [first, second] = state.sites;
     first.is_running && first.volume.role.term == 2 && second.volume.role.term == 2
+});
+
+pub(super) const RECOVERED: Condition = ("a scanned site runs the VM", |_, state| {
+    state.budget.lost_records[1] == 0 && state.sites[1].is_running
 });
 
 pub(super) const TAKEN_OVER: Condition = ("the VM runs at the second site", |_, state| {

@@ -5,9 +5,10 @@ use super::{Replicas, Rule, require, spend};
 
 impl Replicas {
     pub(super) fn start(&self, state: &mut State, id: SiteId) -> Option<()> {
-        require(state.is_primary(id))?;
+        let is_primary = state.is_primary(id);
         let site = &mut state.sites[id];
-        require(!site.asks && self.obeys(Rule::RecordBeforeStart, site.is_recorded()))?;
+        let has_role = is_primary && self.obeys(Rule::RecordBeforeStart, site.is_recorded());
+        require(!site.asks && (has_role || site.is_ordinary()))?;
         require(self.obeys(Rule::RevertBeforeStart, !site.volume.reverts))?;
         site.is_running = true;
         state.history.used[id] = site.log.role.term;

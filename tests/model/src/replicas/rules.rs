@@ -23,6 +23,14 @@ pub(crate) enum Rule {
     RestoreReadsRecord,
     /// A restored log discards its trackers.
     RestoreDropsTrackers,
+    /// A log that lacks the replica takes its record from the VM's definition.
+    RecoveryFindsReplica,
+    /// A VM that may be a replica is held if its definition does not tell.
+    HoldUnknownRole,
+    /// A restored VM is held if the peer has its primary.
+    PeerNamesPrimary,
+    /// A replica that becomes an ordinary VM returns to its point.
+    FormerReplicaReverts,
     /// A switch commits only when the peer has every write.
     SendAllBeforeSwitch,
     /// Pass IDs are random, because a restored log repeats its indices.
@@ -47,7 +55,10 @@ impl Rule {
     /// Returns the invariant that must fail without the rule.
     pub(super) fn harm(self) -> Condition {
         match self {
-            Rule::AskAfterPowerLoss | Rule::StopBeforeRecord => properties::ONE_COPY,
+            Rule::AskAfterPowerLoss
+            | Rule::StopBeforeRecord
+            | Rule::HoldUnknownRole
+            | Rule::PeerNamesPrimary => properties::ONE_COPY,
             Rule::StopNeedsConsent | Rule::FailoverWithdrawsConsent => properties::CONSENTED,
             Rule::RecordBeforeAnswer | Rule::RecordBeforeStart | Rule::RestoreReadsRecord => {
                 properties::LASTING_ROLE
@@ -59,7 +70,10 @@ impl Rule {
             | Rule::CheckPass
             | Rule::CheckPosition
             | Rule::PointNeedsSnapshot => properties::EXACT_POINT,
-            Rule::TakeoverEndsPass | Rule::RevertBeforeStart => properties::ONE_INSTANT,
+            Rule::TakeoverEndsPass
+            | Rule::RevertBeforeStart
+            | Rule::RecoveryFindsReplica
+            | Rule::FormerReplicaReverts => properties::ONE_INSTANT,
         }
     }
 
@@ -71,6 +85,10 @@ impl Rule {
             | Rule::RecordBeforeAnswer
             | Rule::RecordBeforeStart
             | Rule::RestoreReadsRecord => scenarios::ROLES,
+            Rule::RecoveryFindsReplica => scenarios::LOST_IN_PASS,
+            Rule::HoldUnknownRole | Rule::PeerNamesPrimary | Rule::FormerReplicaReverts => {
+                scenarios::UNKNOWN_ROLE
+            }
             Rule::StopNeedsConsent => scenarios::NO_CONSENT,
             Rule::FailoverWithdrawsConsent => scenarios::FORGERY,
             Rule::RestoreDropsTrackers

@@ -8,6 +8,8 @@ pub(super) struct Scenario {
     pub(super) name: &'static str,
     /// Whether the first site gave its consent when it created the replica.
     pub(super) consents: bool,
+    /// Whether the VM's definitions name its replica. Those of release 0.3.0 do not.
+    pub(super) defines_role: bool,
     pub(super) budget: Budget,
     /// The states that must be reachable.
     pub(super) goals: &'static [Condition],
@@ -25,15 +27,20 @@ pub(super) struct Budget {
     pub(super) power_losses: u8,
     /// For each site.
     pub(super) restores: [u8; 2],
+    /// For each site, the scans and the restores from before the replica.
+    pub(super) lost_records: [u8; 2],
 }
 
-pub(super) const ALL: [Scenario; 8] = [
+pub(super) const ALL: [Scenario; 11] = [
     CYCLES,
     ROLES,
     GOING_BACK,
     INTERRUPTED,
     FIRST_RESTORED,
     SECOND_RESTORED,
+    LOST_RECORDS,
+    LOST_IN_PASS,
+    UNKNOWN_ROLE,
     NO_CONSENT,
     FORGERY,
 ];
@@ -47,11 +54,13 @@ const NOTHING: Budget = Budget {
     forgeries: 0,
     power_losses: 0,
     restores: [0, 0],
+    lost_records: [0, 0],
 };
 
 pub(super) const CYCLES: Scenario = Scenario {
     name: "cycles of a restored sender",
     consents: true,
+    defines_role: true,
     budget: Budget {
         writes: 2,
         passes: 3,
@@ -119,6 +128,37 @@ pub(super) const SECOND_RESTORED: Scenario = Scenario {
     ..FIRST_RESTORED
 };
 
+pub(super) const LOST_RECORDS: Scenario = Scenario {
+    name: "roles with both records lost",
+    budget: Budget {
+        restores: [0, 0],
+        lost_records: [1, 1],
+        ..ROLES.budget
+    },
+    goals: &[goal::RECOVERED, goal::BACK],
+    ..CYCLES
+};
+
+pub(super) const LOST_IN_PASS: Scenario = Scenario {
+    name: "records lost during a pass",
+    budget: Budget {
+        writes: 2,
+        passes: 1,
+        failovers: 1,
+        switches: 1,
+        lost_records: [1, 1],
+        ..NOTHING
+    },
+    goals: &[goal::RECOVERED, goal::CAUGHT_UP],
+    ..CYCLES
+};
+
+pub(super) const UNKNOWN_ROLE: Scenario = Scenario {
+    name: "definitions without a role",
+    defines_role: false,
+    ..LOST_IN_PASS
+};
+
 pub(super) const NO_CONSENT: Scenario = Scenario {
     name: "no consent",
     consents: false,
@@ -131,6 +171,7 @@ pub(super) const NO_CONSENT: Scenario = Scenario {
         ..NOTHING
     },
     goals: &[goal::OVERLAP],
+    ..CYCLES
 };
 
 pub(super) const FORGERY: Scenario = Scenario {

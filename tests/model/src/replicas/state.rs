@@ -38,6 +38,7 @@ pub(super) struct Site {
 /// Everything that a restore replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log {
+    pub(super) record: Record,
     pub(super) role: Role,
     pub(super) trackers: [Option<Tracker>; 2],
     /// The number of passes that this log has named.
@@ -50,6 +51,20 @@ pub(super) struct Log {
     pub(super) handover: Option<PassId>,
     /// Whether the disk may have writes that the peer lacks.
     pub(super) must_keep: bool,
+}
+
+/// A log's knowledge of the replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Record {
+    Replicated,
+    /// The log is older than the replica, and the VM waits for the comparison with its volume.
+    Restored,
+    /// A scan has recreated the VM, which waits for the same.
+    Scanned,
+    /// The log takes the VM for one without a replica.
+    Ordinary {
+        is_held: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -123,6 +138,8 @@ pub(super) struct History {
     pub(super) has_allowed: [bool; 2],
     /// For each site, whether its disk has guest writes that no snapshot keeps.
     pub(super) has_unkept_writes: [bool; 2],
+    /// Whether an administrator has released a held VM.
+    pub(super) has_accepted_copy: bool,
     pub(super) has_lost_write: bool,
     pub(super) has_wrong_point: bool,
     pub(super) has_forced_stop: bool,
@@ -135,6 +152,7 @@ impl State {
             let role = Role { term: 0, consents };
             Site {
                 log: Log {
+                    record: Record::Replicated,
                     role,
                     trackers: [is_running.then_some(Tracker::new(0)), None],
                     passes: 0,
@@ -182,7 +200,13 @@ pub(super) fn peer(site: SiteId) -> SiteId {
 impl Site {
     /// Whether the volume has the log's role.
     pub(super) fn is_recorded(&self) -> bool {
-        self.log.role == self.volume.role && !self.log.must_keep
+        let has_role = self.log.role == self.volume.role && !self.log.must_keep;
+        has_role && self.log.record == Record::Replicated
+    }
+
+    /// Whether the VM can start regardless of any role.
+    pub(super) fn is_ordinary(&self) -> bool {
+        self.log.record == Record::Ordinary { is_held: false }
     }
 }
 

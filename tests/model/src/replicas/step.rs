@@ -24,6 +24,10 @@ pub(super) enum Action {
     LosePower,
     BackUp,
     Restore,
+    RestoreEarlier,
+    Scan,
+    ReadDefinition,
+    Accept,
     Write(usize),
     Capture,
     Release,
@@ -35,7 +39,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) const ALL: [Action; 22] = [
+    pub(super) const ALL: [Action; 26] = [
         Action::Start,
         Action::Stop,
         Action::FailOver,
@@ -48,6 +52,10 @@ impl Action {
         Action::LosePower,
         Action::BackUp,
         Action::Restore,
+        Action::RestoreEarlier,
+        Action::Scan,
+        Action::ReadDefinition,
+        Action::Accept,
         Action::Write(0),
         Action::Write(1),
         Action::Capture,
@@ -59,6 +67,21 @@ impl Action {
         Action::Acknowledge,
         Action::Revert,
     ];
+
+    /// Whether a site whose log lacks the replica can take this step.
+    pub(super) fn needs_no_record(self) -> bool {
+        matches!(
+            self,
+            Action::Start
+                | Action::Stop
+                | Action::Hear
+                | Action::GiveUp
+                | Action::ReadDefinition
+                | Action::Accept
+                | Action::Write(_)
+                | Action::Revert
+        )
+    }
 }
 
 impl fmt::Display for Step {
@@ -77,6 +100,10 @@ impl fmt::Display for Step {
             Action::LosePower => "loses and regains power",
             Action::BackUp => "backs up its log",
             Action::Restore => "restores its log",
+            Action::RestoreEarlier => "restores a log from before the replica",
+            Action::Scan => "loses its log, and scans its volume",
+            Action::ReadDefinition => "reads the VM's definition",
+            Action::Accept => "releases the held VM",
             Action::Write(block) => return write!(f, "writes block {block}"),
             Action::Capture => "starts a tracker and takes a snapshot",
             Action::Release => "deletes that snapshot",

@@ -87,6 +87,19 @@ fn restored_log_forgets_a_change_of_roles() {
     assert!(said.contains("broken: a restore undoes no role"), "{said}");
 }
 
+#[test]
+fn recovered_log_runs_a_second_or_half_written_copy() {
+    for (rule, harm) in [
+        ("RecoveryFindsReplica", "only a disk of one instant"),
+        ("PeerNamesPrimary", "two copies run only"),
+    ] {
+        let output = protocol_model(&["--replicas", rule]);
+        assert!(output.status.success());
+        let said = text(&output.stdout);
+        assert!(said.contains(&format!("broken: {harm}")), "{said}");
+    }
+}
+
 /// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 
