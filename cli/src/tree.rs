@@ -61,8 +61,7 @@ fn rows() -> Vec<Row> {
         command("vm unlink", async |c: &Context, VmName { name }| vm::image_disks::unlink(c, name).await,
             "Make a VM's disks independent of the images that they were created from\n\n\
             This copies the blocks that the disks still share, and works while the VM runs. Afterwards the images can \
-            be deleted. Start a stopped VM first if you can: otherwise its whole disks are copied, which takes much \
-            longer."),
+            be deleted."),
 
         group("volume", volume::run, "Manage storage volumes, their disk files and the trash"),
         command("volume show", volume::show::run, "Show a volume's state, capacity, fencing and VMs"),

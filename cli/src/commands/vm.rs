@@ -176,8 +176,7 @@ Examples:
     },
     /// Delete a stopped VM, its disks and its snapshots.
     ///
-    /// If the cluster has a trash, `volume trash restore` can bring the VM and its disks back for a while.
-    /// Snapshots are deleted permanently.
+    /// They go to the trash, from which `volume trash restore` brings them back until they expire.
     #[command(alias = "rm")]
     #[command(after_help = "Examples:
   clusterctl vm delete web

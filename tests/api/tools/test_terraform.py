@@ -303,7 +303,7 @@ def test_no_update_loses_a_disk_unannounced(tofu: Tofu, admin: Rest) -> None:
     tofu.apply(IMAGE + copy + vm(devices))
     tofu.write(IMAGE + copy + vm(disk(0, "image = baton_image.copy.name\nlinked = true")))
     assert tofu.plan() == {"baton_vm.db": "delete+create"}
-    assert "all of its current disks are deleted" in tofu.apply()
+    assert "all of its current disks go to the trash" in tofu.apply()
     assert {it["path"] for it in admin.get("/v1/trash")["files"]} & set(kept.values()) == {kept[0], kept[2]}
     # In the trash, only a linked disk keeps its image from being deleted.
     assert "trash" in tofu.refusal("")

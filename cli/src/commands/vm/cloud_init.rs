@@ -30,8 +30,8 @@ pub struct CloudInitArgs {
     /// Prompt for the user's password.
     #[arg(long, conflicts_with = "password_file")]
     ask_password: bool,
-    /// A cloud-init user data file (`#cloud-config` or a script), instead of --ssh-key. Anyone who
-    /// can view the VM can read this data.
+    /// A cloud-init user data file (`#cloud-config` or a script), instead of --ssh-key. The VM's
+    /// operators can read this data.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["ssh_key", "user", "password_file", "ask_password"])]
     user_data: Option<PathBuf>,
     /// A static address for the first network interface, such as 10.0.0.5/24. Default: DHCP.

@@ -33,8 +33,6 @@ pub struct Parsed {
     pub timeout: Duration,
     /// The error code that means that the request's `If-Match` or `If-None-Match` does not hold.
     pub failed_precondition: Option<&'static str>,
-    /// A warning about the request, which the reply adds to its own.
-    pub warning: Option<&'static str>,
 }
 
 /// Parses a request. `path` has the values of the path parameters.
@@ -50,7 +48,6 @@ pub fn parse(
         mask: Mask::default(),
         timeout: Duration::from_secs(WAIT_S.into()),
         failed_precondition: None,
-        warning: None,
     };
     let mut clear = Vec::new();
     if let Some(body) = body {
@@ -229,7 +226,7 @@ impl Parsed {
         if endpoint.route.method == Method::PUT
             && let Some(tag) = headers.get(header::IF_NONE_MATCH)
         {
-            self.read_if_none_match(endpoint, tag.as_bytes());
+            self.read_if_none_match(endpoint, tag.as_bytes())?;
         }
         if endpoint.call == Call::Events
             && let Some(id) = text("last-event-id")?
@@ -246,20 +243,26 @@ impl Parsed {
         Ok(())
     }
 
-    /// Never refuses the header, because clients of earlier releases may send it on any route.
-    fn read_if_none_match(&mut self, endpoint: &Endpoint, tag: &[u8]) {
+    /// Refuses a condition that it cannot honor, because the request would then replace what the caller protects.
+    fn read_if_none_match(&mut self, endpoint: &Endpoint, tag: &[u8]) -> Result<(), ApiError> {
         let field = endpoint.create_only();
         let never_replaces = endpoint.call == Call::VmSnapshot;
-        let is_supported = field.is_some() || never_replaces;
+        if field.is_none() && !never_replaces {
+            return Err(ApiError::invalid(
+                "this route does not support If-None-Match; read the object first, and omit the header",
+            ));
+        }
         let has_if_match = self.failed_precondition.is_some();
-        if !is_supported || has_if_match || !matches!(tag.trim_ascii(), b"*" | b"\"*\"") {
-            self.warning = Some("If-None-Match is not supported for this request, and was ignored");
-            return;
+        if has_if_match || !matches!(tag.trim_ascii(), b"*" | b"\"*\"") {
+            return Err(ApiError::invalid(
+                "If-None-Match must be `*`, and cannot be combined with If-Match",
+            ));
         }
         if let Some(field) = field {
             self.message.set_field(&field, Value::Bool(true));
         }
         self.failed_precondition = Some("E-EXISTS");
+        Ok(())
     }
 }
 

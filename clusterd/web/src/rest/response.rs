@@ -58,12 +58,9 @@ pub async fn json(
     if let Some(revision) = revision {
         add(header::ETAG, format!("\"{revision}\""));
     }
-    let of_call = (metadata.get(proto::WARNING_KEY)).and_then(|it| it.to_str().ok());
-    // Clients read only one header of this name.
-    let warnings: Vec<&str> = [of_call, parsed.warning].into_iter().flatten().collect();
-    if !warnings.is_empty() {
+    if let Some(warning) = (metadata.get(proto::WARNING_KEY)).and_then(|it| it.to_str().ok()) {
         let name = header::HeaderName::from_static(proto::WARNING_KEY);
-        add(name, warnings.join("; "));
+        add(name, warning.to_owned());
     }
     // A dry run starts no operation, and has no ID.
     if let Some(id) = text("id").filter(|id| endpoint.starts_operation() && !id.is_empty()) {

@@ -292,14 +292,14 @@ fn paths_queries_and_headers_fill_the_request() {
 }
 
 #[test]
-fn if_none_match_is_honored_or_ignored_but_never_refused() {
+fn a_put_honors_if_none_match_or_is_refused() {
     for (id, tag, has_if_match, expected) in [
-        ("VmApply", "*", false, (Some("E-EXISTS"), false)),
-        ("VmApply", "*", true, (Some("E-STALE"), true)),
-        ("VmApply", "W/\"41\"", false, (None, true)),
-        ("QuotaSet", "*", false, (None, true)),
-        ("VmGet", "\"41\"", false, (None, false)),
-        ("VmGet", "*", false, (None, false)),
+        ("VmApply", "*", false, Ok(Some("E-EXISTS"))),
+        ("VmApply", "*", true, Err(())),
+        ("VmApply", "W/\"41\"", false, Err(())),
+        ("QuotaSet", "*", false, Err(())),
+        ("VmGet", "\"41\"", false, Ok(None)),
+        ("VmGet", "*", false, Ok(None)),
     ] {
         let mut request = Request::builder().header("if-none-match", tag);
         if has_if_match {
@@ -307,8 +307,8 @@ fn if_none_match_is_honored_or_ignored_but_never_refused() {
         }
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let body = endpoint(id).route.has_json_body().then(|| json!({}));
-        let parsed = request::parse(endpoint(id), &parts, &["db".into()], body.as_ref()).unwrap();
-        let outcome = (parsed.failed_precondition, parsed.warning.is_some());
+        let parsed = request::parse(endpoint(id), &parts, &["db".into()], body.as_ref());
+        let outcome = parsed.map(|it| it.failed_precondition).map_err(drop);
         assert_eq!(outcome, expected, "{id} {tag}");
     }
 }

@@ -105,7 +105,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         meaning: "The access token is missing or not valid.",
         causes: &[
             "No token was given for a network connection, or it was copied incompletely.",
-            "The token has expired or was revoked.",
+            "The token has expired or was revoked, its creator has lost access, or the cluster was restored from a backup.",
             "The session of `clusterctl login` has expired or was ended. Run that command again.",
         ],
         next_steps: &[

@@ -107,7 +107,7 @@ pub(super) const CODES: &[ErrorCode] = &[
             "The VM is a replica, a replica's setting is out of range, or the command belongs at the other site.",
         ],
         next_steps: &[
-            "See `clusterctl remote show NAME`, `clusterctl replica list` and `clusterctl migration list`. Try a move with `migrate --check`.",
+            "See `clusterctl remote show NAME`, `clusterctl replica list` and `clusterctl migration list`. Try a move with `migrate --dry-run`.",
         ],
         manual: Some("how-to/moving-between-clusters.md"),
     },

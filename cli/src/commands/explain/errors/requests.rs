@@ -160,7 +160,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         meaning: "A name is invalid.",
         causes: &[
             "It is empty, too long, or contains other characters than a-z, 0-9 and `-`.",
-            "`drain` or `uncordon` was given more than one node.",
+            "`uncordon` was given more than one node.",
         ],
         next_steps: &[
             "Use up to 63 lowercase letters, digits and inner hyphens. Name one node per command.",

@@ -84,6 +84,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "No node that is up can access the volume, or its server is not responding.",
             "The volume is full or read-only, or denies access.",
+            "The trash cannot keep a deletion. Free some space, or delete permanently with `--purge`.",
         ],
         next_steps: &[
             "Check `clusterctl volume list` and the alerts in `clusterctl status`. Fix the storage, and repeat \

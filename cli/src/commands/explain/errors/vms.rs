@@ -29,7 +29,8 @@ pub(super) const CODES: &[ErrorCode] = &[
         next_steps: &[
             "Read `clusterctl why vm/NAME` and the monitor's log. Fix the cause, then run `clusterctl vm start \
              NAME`.",
-            "If its node was lost, first make sure that the host is off. After a recovery, check the disks and \
+            "If its storage cannot be fenced, first power the lost host off and run `clusterctl node confirm-off NODE`. \
+             After a recovery, check the disks and \
              run `clusterctl vm set NAME --accept-disks`.",
             "If another cluster has the VM, remove it here with `clusterctl vm forget NAME`.",
         ],

@@ -48,7 +48,6 @@ pub fn refine(prior: &Value, config: &Value, plan: &mut Plan) -> Result<()> {
     if !announce_replacement(prior, plan) {
         review_disks(prior, plan)?;
         review_cloud_init(prior, plan);
-        review_on_destroy(prior, plan);
     } else if prior["on_destroy"] != "keep" && has_file {
         let problem = "another image replaces the VM, which would delete this file; apply `on_destroy = \"keep\"` first, or remove `file`";
         return Err(Error::invalid("file", problem));
@@ -105,7 +104,7 @@ fn announce_replacement(prior: &Value, plan: &mut Plan) -> bool {
     let fate = match text(&prior["on_destroy"]) {
         "keep" => "its current disks are kept as files",
         "purge" => "all of its current disks are deleted permanently",
-        _ => "all of its current disks are deleted",
+        _ => "all of its current disks go to the trash",
     };
     let vm = text(&prior["name"]);
     let spares = prior["on_destroy"] != "keep" && elements(&prior["disk"]).iter().any(is_attached);
@@ -162,14 +161,6 @@ fn review_disks(prior: &Value, plan: &mut Plan) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// With `-replace`, Terraform first plans an update like any other, and then destroys with the prior state.
-fn review_on_destroy(prior: &Value, plan: &mut Plan) {
-    if prior["on_destroy"] != "keep" && plan.state["on_destroy"] == "keep" {
-        let vm = text(&prior["name"]);
-        plan.warnings.push(format!("the new `on_destroy` of {vm} applies from the next run; a replacement in this run still deletes the disks that were created for it"));
-    }
 }
 
 fn review_cloud_init(prior: &Value, plan: &mut Plan) {

@@ -98,9 +98,26 @@ fn another_file_in_a_slot_does_not_inherit_the_image() {
 }
 
 #[test]
-fn a_plan_says_when_keep_takes_effect() {
-    let planned = plan(|config| config["on_destroy"] = "keep".into()).unwrap();
-    assert!(planned.warnings[0].contains("from the next run"));
+fn a_replacement_is_refused_if_it_would_delete_more_than_the_configuration_says() {
+    for (stored, configured, is_accepted) in [
+        ("trash", "keep", false),
+        ("purge", "trash", false),
+        ("trash", "trash", true),
+        ("keep", "purge", true),
+    ] {
+        let (mut before, mut after) = (prior(), prior());
+        before["on_destroy"] = stored.into();
+        after["on_destroy"] = configured.into();
+        let mut files = resources::OwnedFiles::default();
+        files.record(&before["id"], &before);
+        files.check_plan(&before, &after).unwrap();
+        let mut create = |name: &str| {
+            let new = json!({"name": name, "on_destroy": configured});
+            files.check_plan(&Value::Null, &new).is_ok()
+        };
+        assert!(create("other"));
+        assert_eq!(create("db"), is_accepted, "{stored} to {configured}");
+    }
 }
 
 #[test]
