@@ -568,7 +568,8 @@ fn call_of(command: &Command) -> Option<Call> {
         Command::Volume { change, .. } => match change {
             VolumeChange::SetNodes { .. }
             | VolumeChange::SetServers { .. }
-            | VolumeChange::SetCache { .. } => Some(Call::VolumeSet),
+            | VolumeChange::SetCache { .. }
+            | VolumeChange::SetCompression { .. } => Some(Call::VolumeSet),
             VolumeChange::CephFound { .. }
             | VolumeChange::Noout { .. }
             | VolumeChange::RisksTested { .. }

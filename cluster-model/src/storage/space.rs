@@ -1,6 +1,7 @@
 //! Decides whether a copy fits on a volume, without pausing its guests or emptying its trash.
 
 use super::trash;
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
@@ -15,13 +16,15 @@ const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// A copy that does not fit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough space on volume {volume}: {free_mib} MiB are free, but {needed_mib} MiB are needed, including {reserve_mib} MiB that stay free for its guests and its trash; enlarge the volume, or free space (see: clusterctl volume trash list {volume})"
+    "not enough space on volume {volume}: {free_mib} MiB are free, but {needed_mib} MiB are needed, including {reserve_mib} MiB that stay free for its guests and its trash; enlarge the volume, or free space (see: clusterctl volume trash list {volume}){advice}"
 )]
 pub struct Shortage {
     volume: String,
     free_mib: u64,
     needed_mib: u64,
     reserve_mib: u64,
+    /// Empty unless only the estimate of the data stands in the way.
+    advice: String,
 }
 
 /// The data that a command copies into one file.
@@ -46,14 +49,25 @@ pub fn check(
     let trash_bytes = trash::reserve_bytes(size_bytes);
     let reserve_bytes =
         trash_bytes.min(GUEST_RESERVE_BYTES_MAX) + if has_trash { trash_bytes } else { 0 };
-    let needed_bytes = data_bytes.saturating_add(reserve_bytes);
+    // The source says nothing about the size of a compressed copy, which still ends when it reaches the reserve.
+    let compresses = state.volumes.get(&volume).is_some_and(|it| it.compresses);
+    let needed_bytes = reserve_bytes.saturating_add(if compresses { 0 } else { data_bytes });
 
     // Some servers report no size. Only a cluster below level 6 can have the setting.
     if needed_bytes <= free_bytes || size_bytes == 0 || state.settings.skip_space_check {
         return Ok(());
     }
+    let volume = state.volume_label(volume);
+    let advice = if reserve_bytes <= free_bytes && state.level >= SAFE_DEFAULTS {
+        format!(
+            "; if it compresses or deduplicates data, run in its cluster: clusterctl volume set {volume} --compresses"
+        )
+    } else {
+        String::new()
+    };
     Err(Shortage {
-        volume: state.volume_label(volume),
+        volume,
+        advice,
         free_mib: free_bytes >> 20,
         needed_mib: needed_bytes.div_ceil(1 << 20),
         reserve_mib: reserve_bytes.div_ceil(1 << 20),

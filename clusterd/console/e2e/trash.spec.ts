@@ -58,3 +58,16 @@ test("only the confirmed files leave the trash", async ({ admin: page, cluster }
   await submit(page, "Delete permanently");
   expect(await cluster.json("volume", "trash", "list", "vol-a")).toMatchObject([{ path: late }]);
 });
+
+test("a retained file is deleted past the trash", async ({ admin: page, cluster }) => {
+  await cluster.createVm("detached");
+  const path = (await cluster.vm("detached")).spec.disks[0]?.path ?? "";
+  await cluster.ctl("vm", "delete", "detached", "--keep-disks", "--yes");
+  await page.goto("/#/storage/vol-a");
+  await button(rowOf(page, "Files", path), "Delete").click();
+  const dialog = page.getByRole("dialog");
+  await field(dialog, "Delete permanently").check();
+  expect(await commandOf(dialog)).toMatch(/delete-file vol-a \S+ --purge$/);
+  await submit(page, "Delete file");
+  await expect(rowOf(page, "Files", path)).toHaveCount(0);
+});

@@ -111,7 +111,7 @@ export const CONTROLS = {
   VolumeAdd: ["pages/storage/add", "AddVolumeDialog"],
   VolumeAddShared: ["pages/storage/add", "AddVolumeDialog"],
   VolumeCheck: ["pages/storage/actions", "CheckDialog"],
-  VolumeFileLeave: ["pages/storage/detail", "leave"],
+  VolumeFileLeave: ["pages/storage/detail", "DeleteDialog"],
   VolumeRemove: ["pages/storage/actions", "VolumeActions"],
   VolumeSet: ["pages/storage/credentials", "CredentialsDialog"],
   VolumeShare: ["pages/storage/actions", "ShareDialog"],

@@ -63,6 +63,7 @@ pub const KINDS: [&str; 50] = [
     "vm-backup-failed",
     "vm-backup-overdue",
     "volume-ignores-flushes",
+    "volume-public",
     "volume-silent",
     "volume-unencrypted",
     "votes-needed",

@@ -107,6 +107,11 @@ pub trait Session: Send + Sync {
         false
     }
 
+    /// Whether a client without an account is known to be able to read the file.
+    async fn is_public(&self, _name: &str) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Restarts any timeout after which this host would give the session up.
     fn keep_waiting(&self) {}
 

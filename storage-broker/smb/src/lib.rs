@@ -14,6 +14,7 @@
 //! | `account` | The credentials, and the limit on bad attempts |
 //! | `sign_in` | Negotiates the protocol and sets up a session |
 //! | `tree` | Connects a session to the share |
+//! | `anonymous` | Tests whether a client without an account can read a file |
 //! | `handle` | An open file on the server |
 //! | `contents` | Reads, writes and zeroes a file's bytes |
 //! | `directory` | Lists, creates, renames and deletes |
@@ -29,6 +30,7 @@
 #![forbid(unsafe_code)]
 
 mod account;
+mod anonymous;
 mod compound;
 mod contents;
 mod directory;

@@ -6,12 +6,9 @@ use session_store::{NewFile, Result};
 use smb2::msg::query_info::QueryInfoResponse;
 use smb2::pack::ReadCursor;
 
-use crate::compound::Step;
 use crate::draft::SmbDraft;
-use crate::handle::visit;
-use crate::layout;
 use crate::link::decode;
-use crate::request::{self, Mode};
+use crate::request;
 use crate::tree::Tree;
 
 /// The size of the file on which the operations are tried.
@@ -39,10 +36,6 @@ async fn examine(draft: &SmbDraft) -> Result<Vec<String>> {
         && decode::<QueryInfoResponse>(&file_system)
             .is_ok_and(|it| is_ntfs(&it.output_buffer).unwrap_or(false));
     let limitations = [
-        (
-            is_guest(&file.tree).await,
-            "is guest-only: it stores files as the guest account, so others can probably change the disks; turn `guest only` off",
-        ),
         (draft.is_sparse && is_on_ntfs, IS_NTFS),
         (
             !draft.is_sparse,
@@ -71,20 +64,6 @@ fn is_ntfs(information: &[u8]) -> smb2::Result<bool> {
     let _longest_file_name = cursor.read_u32_le()?;
     let name_bytes = cursor.read_u32_le()? as usize;
     Ok(cursor.read_utf16_le(name_bytes)? == "NTFS" && features & FEATURES == FEATURES)
-}
-
-/// Samba can treat an account as a guest on one share, which only the owner of a new file shows.
-async fn is_guest(tree: &Arc<Tree>) -> bool {
-    /// The last part of the identifiers of Windows's Guest, and of the Unix user nobody.
-    const GUESTS: [u32; 2] = [501, 65_534];
-    let request = Some(Step::new(request::query_owner));
-    let reply = visit(tree, &layout::draft(&tree.root), Mode::Security, request).await;
-    let reply = reply.and_then(|(_, reply)| decode::<QueryInfoResponse>(&reply));
-    // The descriptor has only its header and the owner.
-    let last = reply
-        .ok()
-        .and_then(|it| it.output_buffer.last_chunk().copied());
-    last.is_some_and(|it| GUESTS.contains(&u32::from_le_bytes(it)))
 }
 
 #[cfg(test)]

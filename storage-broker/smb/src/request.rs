@@ -46,8 +46,6 @@ const DELETE_ON_CLOSE: u32 = 0x1000;
 pub(crate) enum Mode {
     /// Reads a file's attributes.
     Stat,
-    /// Creates a file that exists while it is open, to read its owner.
-    Security,
     /// Reads a file, and hinders nobody.
     Read,
     /// Renames or deletes a file that others may be reading.
@@ -99,12 +97,6 @@ pub(crate) fn create(path: &SharePath, mode: Mode, contexts: &[CreateContext]) -
     const FILE: u32 = NON_DIRECTORY_FILE;
     let (access, sharing, create_disposition, create_options) = match mode {
         Mode::Stat => (0, ALL, FileOpen, FILE),
-        Mode::Security => (
-            Access::READ_CONTROL | DELETE,
-            ALL,
-            FileCreate,
-            FILE | DELETE_ON_CLOSE,
-        ),
         Mode::Read => (READ, ALL, FileOpen, FILE),
         Mode::Move => (DELETE, ALL, FileOpen, FILE),
         Mode::Sweep => (DELETE, 0, FileOpen, FILE | DELETE_ON_CLOSE),
@@ -207,20 +199,6 @@ pub(crate) fn query_space(file_id: FileId) -> Request {
 
 pub(crate) fn query_file_system(file_id: FileId) -> Request {
     query(file_id, InfoType::Filesystem, FILE_FS_ATTRIBUTE_INFORMATION)
-}
-
-pub(crate) fn query_owner(file_id: FileId) -> Request {
-    const OWNER_SECURITY_INFORMATION: u32 = 1;
-    let body = QueryInfoRequest {
-        info_type: InfoType::Security,
-        file_info_class: 0,
-        output_buffer_length: 256,
-        additional_information: OWNER_SECURITY_INFORMATION,
-        flags: 0,
-        file_id,
-        input_buffer: Vec::new(),
-    };
-    Request::new(Command::QueryInfo, body)
 }
 
 pub(crate) fn set_size(file_id: FileId, size_bytes: u64) -> Request {

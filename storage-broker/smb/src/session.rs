@@ -26,7 +26,7 @@ use crate::request::{self, Mode, Request};
 use crate::sign_in::sign_in;
 use crate::status::{found, malformed};
 use crate::tree::Tree;
-use crate::{SmbConfig, directory, limitations, lock, token};
+use crate::{SmbConfig, anonymous, directory, limitations, lock, token};
 
 /// The deepest directory that is searched for disks. Samba shows a loop of symbolic links as endless directories.
 const DEPTH_MAX: usize = 16;
@@ -93,6 +93,11 @@ impl Session for SmbSession {
 
     fn is_encrypted(&self) -> bool {
         self.tree.link.connection.should_encrypt()
+    }
+
+    async fn is_public(&self, name: &str) -> Result<bool> {
+        let (config, path) = (self.config.clone(), self.tree.path(name)?);
+        detached(async move { anonymous::can_read(&config, &path).await }).await
     }
 
     fn keep_waiting(&self) {

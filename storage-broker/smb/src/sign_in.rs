@@ -108,7 +108,7 @@ impl SignedIn {
     }
 }
 
-async fn negotiate(config: &SmbConfig) -> Result<(Arc<Link>, NegotiatedParams)> {
+pub(crate) async fn negotiate(config: &SmbConfig) -> Result<(Arc<Link>, NegotiatedParams)> {
     let server = socket::endpoint(&config.host, config.port);
     let stream = socket::connect(&config.host, config.port, config.source).await;
     let stream = stream.map_err(|error| {

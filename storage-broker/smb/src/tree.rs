@@ -148,7 +148,7 @@ fn chunk_bytes(params: &NegotiatedParams, credits: u16) -> u32 {
         .min(u32::from(credits) * CREDIT_BYTES)
 }
 
-async fn connect_to(link: &Link, path: String) -> Result<Frame> {
+pub(crate) async fn connect_to(link: &Link, path: String) -> Result<Frame> {
     let flags = TreeConnectRequestFlags(0);
     let request = Request::new(Command::TreeConnect, TreeConnectRequest { flags, path });
     link.send_one(None, request).await

@@ -1,4 +1,4 @@
-//! Tests whether a volume can lose flushed data, or sends it unencrypted.
+//! Tests whether a volume can lose flushed data, or exposes it.
 
 use proto::broker as wire;
 use storage_disk::store::{Adopted, Store};
@@ -51,7 +51,7 @@ pub(super) async fn test(
     };
     Ok(wire::VolumeRisks {
         ignores_flushes,
-        lacks_encryption: false,
+        ..Default::default()
     })
 }
 

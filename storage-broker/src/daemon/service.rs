@@ -144,6 +144,17 @@ impl Broker for BrokerService {
         reply.await.map(Response::new)
     }
 
+    async fn scan_lun(
+        &self,
+        request: Request<wire::ListDisksRequest>,
+    ) -> Result<Response<wire::ListDisksReply>, Status> {
+        let VolumeAddress::Lun(url) = volume(request.into_inner().volume)?.url.address() else {
+            return Err(Status::invalid_argument("the volume is not a LUN"));
+        };
+        let disks = crate::offline::scan_lun(&url).await.map_err(to_status)?;
+        Ok(Response::new(wire::ListDisksReply { disks }))
+    }
+
     async fn keep_backups(
         &self,
         request: Request<wire::KeepBackupsRequest>,

@@ -102,6 +102,7 @@ impl SessionServer {
         Ok(wire::VolumeRisks {
             ignores_flushes: tests_flushes && flush_test::of_share(&*session).await?,
             lacks_encryption: url.encrypts.is_none() && !session.is_encrypted(),
+            is_public: session.is_public(IDENTITY_FILE).await?,
         })
     }
 

@@ -92,7 +92,8 @@ impl Watch {
     fn lost(&self, now: &Inventory) -> Vec<String> {
         let (titles, mut lost) = (self.titles.join("`, `"), Vec::new());
         for (key, (item, permission)) in &self.known {
-            let (before, after) = (&item.place, now.items.get(key).map(|it| &it.place));
+            let after = now.items.get(key).or_else(|| self.successor(item, now));
+            let (before, after) = (&item.place, after.map(|it| &it.place));
             if *permission < needed(item, after, now.trash_retention) {
                 lost.push(format!(
                     "after `{titles}`, {key} went from {before:?} to {after:?}"
@@ -100,6 +101,25 @@ impl Watch {
             }
         }
         lost
+    }
+
+    /// Finds a snapshot that has entered or left the trash, which lists its files instead of its name.
+    fn successor<'a>(&self, item: &Item, now: &'a Inventory) -> Option<&'a Item> {
+        let found = now.items.iter().find(|(key, other)| {
+            let is_new = !self.known.contains_key(*key);
+            let follows = match (&item.place, &other.place) {
+                // Both numbers are log indexes, and both lists of names begin with the VM's.
+                (Place::Live(id), Place::Trashed(deletion)) => {
+                    deletion > id && item.names.first() == other.names.first()
+                }
+                // A restored VM has a new ID, but its snapshots keep theirs.
+                (Place::Live(id), Place::Live(other_id)) => is_new && id == other_id,
+                (Place::Trashed(_), Place::Live(_)) => is_new,
+                _ => false,
+            };
+            follows && (item.kind, other.kind) == (Kind::Snapshot, Kind::Snapshot)
+        });
+        found.map(|(_, other)| other)
     }
 
     /// Fails if any comparison has found a loss.
@@ -123,10 +143,13 @@ impl Watch {
         for (line, must_succeed) in [
             ("vm apply -f whole.json --no-start", true),
             ("vm prepare careless", true),
+            ("vm snapshot create careless first", true),
             (&format!("{schedule} --keep-last 12 --keep-daily 7"), true),
             (&format!("{schedule} --keep-daily 14"), false),
             ("vm snapshot schedule remove habit", true),
             ("vm apply -f part.json --no-start", false),
+            ("vm delete careless", true),
+            ("volume trash restore --vm careless", true),
             ("vm delete careless", true),
             ("vm apply -f part.json --no-start", false),
             ("cluster set trash_retention_s=3", false),
@@ -153,7 +176,7 @@ fn needed(item: &Item, after: Option<&Place>, trash_retention: Duration) -> Perm
         Some(Place::Trashed(_)) if item.is_scheduled && !is_trashed => Permission::None,
         None if !is_trashed && trash_retention < OBSERVABLE_RETENTION => match item.kind {
             Kind::Backup if item.is_scheduled => Permission::None,
-            Kind::File | Kind::Backup => Permission::Move,
+            Kind::File | Kind::Snapshot | Kind::Backup => Permission::Move,
             _ => Permission::Destroy,
         },
         Some(Place::Live(_)) if item.place == Place::Retained => Permission::None,
@@ -178,9 +201,9 @@ fn permission_of(request: &Request, item: &Item) -> Permission {
                 return Permission::Destroy;
             }
             let restores = request.has_all(&["trash", "restore"]) || request.has("undelete");
-            // A restored snapshot is listed under its name instead of its files.
-            let is_renamed = restores && item.kind == Kind::Snapshot;
-            (restores, is_renamed || deletes && request.has("file"))
+            // A snapshot may have been restored and deleted since the last comparison.
+            let is_snapshot = item.kind == Kind::Snapshot && request.has("snapshot");
+            (restores, deletes && (is_snapshot || request.has("file")))
         }
         (Kind::File, _) => (
             deletes_vm || replaces_disks,
@@ -188,8 +211,8 @@ fn permission_of(request: &Request, item: &Item) -> Permission {
             request.has_any(&["move", "migrate"]) || deletes_vm && (purges || request.has("file")),
         ),
         (Kind::Snapshot, _) => (
-            false,
-            deletes_vm || replaces_disks || deletes && request.has("snapshot"),
+            deletes_vm || replaces_disks,
+            deletes_vm && purges || deletes && request.has("snapshot"),
         ),
         (Kind::Backup, _) => {
             let is_selected = deletes && request.has("backup");
@@ -232,5 +255,45 @@ fn only_explicit_requests_may_lose_a_file() {
         };
         let given = permission_of(&Request::command(line), &item);
         assert_eq!(given < needed(&item, after, retention), is_loss, "{line}");
+    }
+}
+
+#[test]
+fn snapshots_follow_their_vm_through_the_trash() {
+    let snapshot = |key: &str, place| {
+        let item = Item {
+            kind: Kind::Snapshot,
+            place,
+            names: vec!["db".into()],
+            is_scheduled: false,
+            expires: None,
+        };
+        (key.to_owned(), item)
+    };
+    let live = snapshot("first", Place::Live(5));
+    let trashed = snapshot("db.snap", Place::Trashed(9));
+    let earlier = snapshot("earlier.snap", Place::Trashed(3));
+    for ((key, item), line, after, is_loss) in [
+        (&live, "vm delete db", Some(&trashed), false),
+        (&live, "vm delete db", Some(&earlier), true),
+        (&live, "vm delete db", None, true),
+        (&live, "vm restore db --in-place", None, true),
+        (&live, "vm delete db --purge", None, false),
+        (&live, "vm snapshot delete db first", None, false),
+        (&trashed, "volume trash restore --vm db", Some(&live), false),
+        (&trashed, "volume trash restore --vm db", None, true),
+    ] {
+        let mut watch = Watch {
+            socket: PathBuf::new(),
+            known: [(key.clone(), (item.clone(), Permission::None))].into(),
+            titles: Vec::new(),
+            losses: Vec::new(),
+        };
+        watch.allow(&Request::command(line));
+        let now = Inventory {
+            items: after.cloned().into_iter().collect(),
+            trash_retention: Duration::from_secs(86_400),
+        };
+        assert_eq!(!watch.lost(&now).is_empty(), is_loss, "{line}");
     }
 }

@@ -337,7 +337,17 @@ async fn an_outdated_copy_does_not_replace_a_lun() -> anyhow::Result<()> {
 
     let before = san(&cluster).await?.url;
     let set = format!("volume set san --url {}", copy.url());
-    cluster.refuses(&set, "is an outdated copy").await?;
+    cluster.refuses(&set, "missing or incomplete").await?;
+    cluster.does("vm export db --run true").await?;
+    cluster.does("-y vm delete db").await?;
+    cluster.refuses(&set, "--abandon-missing-files").await?;
+    // No VM can have started on the copy.
+    let events = cluster.events().await?;
+    ensure!(events.iter().all(|it| it.kind != "volume.relocated"));
     ensure!(san(&cluster).await?.url == before);
+
+    super::run("cp", &paths)?;
+    cluster.does(&set).await?;
+    cluster.does("volume trash restore --vm db").await?;
     cluster.does("vm export db --run true").await.map(drop)
 }

@@ -96,8 +96,12 @@ async fn volume_follows_its_files_to_a_new_address() -> anyhow::Result<()> {
     std::fs::rename(&disk, &aside)?;
     cluster.refuses(&set(&new), "finish the copy").await?;
     std::fs::rename(&aside, &disk)?;
-    let report = cluster.does(&set(&new)).await?;
-    ensure!(report.contains(&format!("such as {kept};")), "{report}");
+    let lacks = format!("such as {kept};");
+    cluster
+        .refuses(&format!("-y {}", set(&new)), &lacks)
+        .await?;
+    let abandon = format!("{} --abandon-missing-files", set(&new));
+    cluster.does(&abandon).await?;
 
     cluster.start_vm("db").await?;
     cluster.wait_progress("db").await?;

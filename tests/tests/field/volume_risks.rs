@@ -87,3 +87,25 @@ async fn fast_flushes_need_a_protected_cache() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standalone_host_declares_its_cache() -> anyhow::Result<()> {
+    let Ok(memory) = tempfile::tempdir_in("/dev/shm") else {
+        host_util::skip!("a_standalone_host_declares_its_cache", "needs /dev/shm");
+        return Ok(());
+    };
+    let mut cluster = TestCluster::start(Setup::nodes(1)).await?;
+    cluster.local.kill_node(0);
+    std::fs::remove_dir_all(&cluster.local.nodes[0].folder)?;
+    cluster.local.start_node(0)?;
+    cluster.local.connect_socket(0).await?;
+
+    let directory = memory.path().display();
+    let init = format!("cluster init host --loopback --standalone {directory} --protected-cache");
+    let init: Vec<&str> = init.split(' ').collect();
+    cluster.ctl_at("n1", &init).await?.ended(0)?;
+    let check = cluster.ctl_at("n1", &["volume", "check", "local"]).await?;
+    let report = check.ended(0)?.out;
+    ensure!(!report.contains("too fast"), "{report}");
+    Ok(())
+}

@@ -23,6 +23,9 @@ pub struct Args {
     /// Set up a standalone host: also add this directory as the volume `local`, for its disks.
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "takes_over")]
     standalone: Option<PathBuf>,
+    /// Declare that a battery or capacitors protect the write cache under the --standalone directory.
+    #[arg(long, requires = "standalone")]
+    protected_cache: bool,
     /// Declare a node lost after 2.8 s instead of 4 s. Use only on networks without stalls.
     #[arg(long)]
     fast: bool,
@@ -103,11 +106,13 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             name: "local".into(),
             url: format!("dir:{}", directory.display()),
             nodes: vec![reply.node.clone()],
+            protected_cache: args.protected_cache,
             ..VolumeAddRequest::default()
         };
         if let Err(error) = connection.api.volume_add(request).await {
             eprintln!(
-                "note: the cluster exists, but has no volume; add one: clusterctl volume add local dir:DIRECTORY --nodes {}",
+                "note: the cluster exists, but has no volume; instead of repeating this command, run: clusterctl volume add local dir:{} --nodes {}",
+                directory.display(),
                 reply.node
             );
             return Err(error.into());

@@ -1,4 +1,4 @@
-//! `clusterctl volume set`: changes a volume's address, credentials, nodes or cache declaration.
+//! `clusterctl volume set`: changes a volume's address, credentials, nodes or declared properties.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,8 +21,11 @@ pub(crate) struct Args {
     name: String,
     /// The new location, in the format of `volume add`. The volume's VMs must be stopped. An SMB or RBD
     /// volume needs its credentials again.
-    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes", "served_by", "external", "protected_cache"])]
+    #[arg(long, required_unless_present_any = ["user", "password_file", "keytab", "keyring", "tls_ca", "mount_in_clear", "nodes", "all_nodes", "served_by", "external", "protected_cache", "compresses"])]
     url: Option<String>,
+    /// Accept a new location that lacks images, retained files or files in the trash.
+    #[arg(long)]
+    abandon_missing_files: bool,
     /// Require TLS, and verify the server against the CA certificates in this PEM file. Default: the
     /// current ones, unless the URL has `tls=off`.
     #[arg(long, value_name = "FILE")]
@@ -45,6 +48,9 @@ pub(crate) struct Args {
     /// Declare whether a battery or capacitors protect the storage's write cache, so that fast flushes raise no alert.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "url")]
     protected_cache: Option<bool>,
+    /// Declare whether the storage compresses or deduplicates data, so that a copy is not refused for the size of its source.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "url")]
+    compresses: Option<bool>,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -66,6 +72,8 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         served_by: args.served_by,
         external: args.external,
         protected_cache: args.protected_cache,
+        abandon_missing_files: args.abandon_missing_files,
+        compresses: args.compresses,
     };
     let view = c.connect().await?.api.volume_set(request).await?;
     print_fence(c, &view.into_inner())?;

@@ -115,6 +115,7 @@ impl ClusterState {
                     tls_ca: tls_ca.clone(),
                     redirected: Default::default(),
                     has_protected_cache: false,
+                    compresses: false,
                     risks: None,
                 };
                 self.add_volume(entry, volume)

@@ -41,6 +41,17 @@ impl ClusterState {
                 self.volumes.insert(volume, changed);
                 Ok(Outcome::Nothing)
             }
+            VolumeChange::SetCompression { compresses } => {
+                let compresses = *compresses;
+                self.volumes.insert(
+                    volume,
+                    Volume {
+                        compresses,
+                        ..known
+                    },
+                );
+                Ok(Outcome::Nothing)
+            }
             VolumeChange::RisksTested { risks } => {
                 let risks = Some(*risks);
                 self.volumes.insert(volume, Volume { risks, ..known });

@@ -20,7 +20,9 @@ pub enum VolumeChange {
     SetServers { nodes: BTreeSet<NodeId> },
     /// Declares whether the volume's write cache survives a power failure.
     SetCache { is_protected: bool },
-    /// Reports the result of a test of the volume's flushes and encryption.
+    /// Declares whether the volume compresses or deduplicates data.
+    SetCompression { compresses: bool },
+    /// Reports the result of a test of the volume's flushes, encryption and guest access.
     RisksTested { risks: VolumeRisks },
     /// Reports where the daemons of an RBD pool run.
     CephFound { servers: VolumeServers },

@@ -113,6 +113,7 @@ levels! {
         SetNodes { nodes } = FILE_RECORDS,
         SetServers { nodes } = VOLUME_SERVERS,
         SetCache { is_protected } = SAFE_DEFAULTS,
+        SetCompression { compresses } = SAFE_DEFAULTS,
         RisksTested { risks } = SAFE_DEFAULTS,
         CephFound { servers } = VOLUME_SERVERS,
         Noout { flag, set } = VOLUME_SERVERS,

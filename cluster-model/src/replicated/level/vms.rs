@@ -159,9 +159,9 @@ levels! {
     enum ImageKind { Disk = IMAGES, Iso = IMAGES, Firmware = IMAGES }
     struct Volume = REMOTES {
         id, name, url, uuid, fence, settle_ms, nodes, size_bytes, tls_ca, redirected,
-        has_protected_cache = SAFE_DEFAULTS, risks = SAFE_DEFAULTS,
+        has_protected_cache = SAFE_DEFAULTS, compresses = SAFE_DEFAULTS, risks = SAFE_DEFAULTS,
     }
-    struct VolumeRisks = SAFE_DEFAULTS { ignores_flushes, lacks_encryption }
+    struct VolumeRisks = SAFE_DEFAULTS { ignores_flushes, lacks_encryption, is_public }
     struct Qemu = DISK_BOOTS { version, kvm }
     enum Firmware { Bios = DISK_BOOTS, Uefi = DISK_BOOTS, UefiSecure = DISK_BOOTS }
     struct HardwareFacts = HARDWARE_REVISIONS {

@@ -310,10 +310,10 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     trash_retention_s in Recovery(5) {
         meaning: "How long deleted disks and backups stay in the trash, from which they can be restored.",
-        details: "It must be at least 1. A longer time also applies to the disks that are already there, and a shorter \
+        details: "A longer time also applies to the disks that are already there, and a shorter \
                   one only to later deletions. To bypass the trash, delete with `--purge`.",
-        // Older logs have 0, so `check_retention` refuses that before the proposal.
-        allowed: Allowed::Range(0, 31_536_000),
+        allowed: Allowed::Described("1 to 31536000"),
+        check: validation::trash_retention_s,
         unit: Some("s"),
         title: "Keep deleted disks for",
         hint: "They are deleted earlier if running guests need the space.",
@@ -392,7 +392,7 @@ pub const RETIRED_SETTINGS: &[Setting] = settings! {
         meaning: "guests start at once; `clusterctl vm prepare` waits until a disk's file is complete",
     }
     skip_space_check in Recovery(0) {
-        meaning: "use `clusterctl vm restore --skip-space-check`",
+        meaning: "use `clusterctl volume set --compresses` or `clusterctl vm restore --skip-space-check`",
     }
     hide_user_data in Access(0) {
         meaning: "viewers can never read cloud-init data or kernel command lines",

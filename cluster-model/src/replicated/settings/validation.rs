@@ -73,6 +73,12 @@ impl Settings {
     }
 }
 
+/// Older logs have 0, so that is refused when the setting changes.
+pub(super) fn trash_retention_s(settings: &Settings) -> Option<String> {
+    let (least, most) = (0_u32, 31_536_000_u32);
+    (settings.trash_retention_s > most).then(|| text!(Range, least, most))
+}
+
 pub(super) fn freeze_ms(settings: &Settings) -> Option<String> {
     let allowed = settings.heartbeat_ms.saturating_mul(3)..=600_000;
     (!allowed.contains(&settings.freeze_ms)).then(|| text!(FreezeRange).into())

@@ -92,6 +92,9 @@ pub struct Volume {
     /// An administrator has declared that its write cache survives a power failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_protected_cache: bool,
+    /// An administrator has declared that it compresses or deduplicates data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compresses: bool,
     /// `None` until it has been tested at its current address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub risks: Option<super::VolumeRisks>,

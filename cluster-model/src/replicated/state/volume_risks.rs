@@ -13,6 +13,13 @@ pub struct VolumeRisks {
     pub ignores_flushes: bool,
     /// It is a share that an earlier release added, and its server offers no encryption.
     pub lacks_encryption: bool,
+    /// It is a share whose files a client without an account can read.
+    pub is_public: bool,
+}
+
+impl VolumeRisks {
+    /// Explains [`VolumeRisks::is_public`], and names the settings that cause it.
+    pub const PUBLIC_ADVICE: &str = "anyone can read its files without an account; turn off guest access to the share (Samba: `guest ok = no` and `guest only = no`)";
 }
 
 impl VolumeKind {
@@ -48,6 +55,15 @@ impl Volume {
             alerts.push(("volume-unencrypted", format!(
                 "the data of volume {name} crosses the network unencrypted; add encrypt=off to its address to accept that, or enable SMB encryption on its server and run: clusterctl volume check {name}"
             )));
+        }
+        if risks.is_public {
+            let advice = VolumeRisks::PUBLIC_ADVICE;
+            alerts.push((
+                "volume-public",
+                format!(
+                    "volume {name} is unsafe: {advice}, and run: clusterctl volume check {name}"
+                ),
+            ));
         }
         alerts
     }

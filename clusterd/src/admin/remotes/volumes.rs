@@ -145,6 +145,7 @@ impl RemotesService {
             tls_ca: security.authority,
             redirected: Default::default(),
             has_protected_cache: false,
+            compresses: false,
             risks: None,
         };
         if !request.dry_run {

@@ -8,7 +8,7 @@ use proto::broker as wire;
 
 use super::error::BrokerError;
 use super::requests::volume as wire_volume;
-use super::{Broker, CALL_TIMEOUT};
+use super::{Broker, CALL_TIMEOUT, LONG_CALL_TIMEOUT};
 use crate::host::relays::Relays;
 
 /// Certifying a volume floods it with writes for a while.
@@ -28,6 +28,18 @@ impl Broker {
         let volume = request.volume.clone();
         let listed = self.long_call("list the files", volume, |mut client| async move {
             client.list_disks(request).await
+        });
+        listed.await.map(|reply| reply.disks)
+    }
+
+    /// Lists the files on a LUN that is not attached at this address.
+    pub(crate) async fn scan_lun(
+        &self,
+        request: wire::ListDisksRequest,
+    ) -> Result<Vec<wire::ListedDisk>, BrokerError> {
+        self.ensure().await?;
+        let listed = self.call("scan the LUN", LONG_CALL_TIMEOUT, |mut client| async move {
+            client.scan_lun(request).await
         });
         listed.await.map(|reply| reply.disks)
     }
@@ -105,7 +117,7 @@ impl Broker {
         }
     }
 
-    /// Tests an adopted volume's flushes and encryption.
+    /// Tests an adopted volume's flushes, encryption and guest access.
     pub(crate) async fn test_risks(
         &self,
         request: wire::TestRisksRequest,
@@ -118,6 +130,7 @@ impl Broker {
         Ok(cluster_model::VolumeRisks {
             ignores_flushes: found.ignores_flushes,
             lacks_encryption: found.lacks_encryption,
+            is_public: found.is_public,
         })
     }
 

@@ -86,9 +86,25 @@ fn guest_access_is_refused() {
             ..config(samba)
         };
         assert_fails!(connect_with(config).await, Rejected, "only guest access");
-        let report = connect(samba).await.describe().await.unwrap().concat();
-        assert!(report.contains("guest-only"), "{report}");
     });
+}
+
+#[test]
+fn a_share_is_public_if_a_guest_can_read_its_files() {
+    let guests = "guest ok = yes";
+    for (lines, expected) in [
+        (&[guests][..], true),
+        (&[guests, "guest only = yes"], true),
+        (&[guests, "create mask = 0600"], false),
+        (&["force user = nobody"], false),
+    ] {
+        with_samba(lines, async |samba| {
+            let session = connect(samba).await;
+            create_disk(&*session, DISK, 1).await.unwrap();
+            let is_public = session.is_public(DISK).await.unwrap();
+            assert_eq!(is_public, expected, "{lines:?}");
+        });
+    }
 }
 
 #[test]

@@ -1,10 +1,13 @@
-//! The encryption of SMB shares.
+//! The encryption and privacy of SMB shares.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 
 use anyhow::ensure;
 use test_servers::samba::Samba;
 use tests::cluster::{Setup, TestCluster};
 
-use super::super::alerts;
+use super::super::{alert, alerts};
 use super::{keeps_running, on_volume, password_options, run};
 
 #[test]
@@ -45,6 +48,33 @@ fn a_server_without_encryption_needs_the_option() -> anyhow::Result<()> {
             cluster.create(&on_volume("db")).await?;
             cluster.does("volume check store").await?;
             ensure!(alerts(&cluster, "volume-unencrypted").await?.is_empty());
+            keeps_running(&cluster).await
+        },
+    )
+}
+
+#[test]
+fn a_share_that_anyone_can_read_is_refused() -> anyhow::Result<()> {
+    run(
+        "a_share_that_anyone_can_read",
+        Samba::missing(),
+        async || {
+            let (server, folder) = (Samba::start_with(&["guest ok = yes"]), tempfile::tempdir()?);
+            let cluster = TestCluster::start(Setup::nodes(1)).await?;
+            let account = password_options(folder.path(), Samba::PASSWORD)?;
+            let add = format!("volume add store {} {account}", server.url());
+            cluster.refuses(&add, "anyone can read").await?;
+
+            // The volume then resembles one that an earlier release added.
+            let identity = server.path().join(".baton-volume.json");
+            let set_mode = |mode| std::fs::set_permissions(&identity, Permissions::from_mode(mode));
+            set_mode(0o600)?;
+            cluster.does(&add).await?;
+            set_mode(0o644)?;
+            cluster.does("volume check store").await?;
+            let text = alert(&cluster, "volume-public").await?;
+            ensure!(text.contains("guest ok = no"), "{text}");
+            cluster.create(&on_volume("db")).await?;
             keeps_running(&cluster).await
         },
     )

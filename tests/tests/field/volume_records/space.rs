@@ -1,6 +1,7 @@
 //! Copies onto a volume of 32 MiB, which reserves 1.6 MiB for its guests and as much for its trash.
 
 use std::fs;
+use std::io::Write;
 
 use anyhow::ensure;
 use host_util::testing::wait_until;
@@ -85,6 +86,32 @@ async fn copies_that_do_not_fit_are_refused() -> anyhow::Result<()> {
     site.refuses(&restore, SHORTAGE).await?;
     site.does(&format!("{restore} --skip-space-check")).await?;
     site.check("copy", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compressing_volume_takes_a_copy_that_seems_too_large() -> anyhow::Result<()> {
+    let Some((site, _small)) = start().await? else {
+        return Ok(());
+    };
+    let source = site.add_volume("large").await?;
+    site.does(&format!("vm create db {PC} --disk large:40MiB --no-start"))
+        .await?;
+    site.does("vm prepare db").await?;
+    // Written zeroes occupy the source, but not its copy.
+    let disk = site.cluster.vm("db").await?.disks[0].path.clone();
+    let mut file = fs::File::options().write(true).open(source.join(disk))?;
+    file.write_all(&vec![0; 40 * MIB])?;
+    file.sync_all()?;
+
+    let (line, advice) = (
+        "vm move-storage db --to-volume small",
+        "volume set small --compresses",
+    );
+    site.refuses(line, advice).await?;
+    site.does(advice).await?;
+    site.does(line).await?;
+    ensure!(site.cluster.vm("db").await?.disks[0].volume == "small");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,6 +71,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "A list of disks omits one of the VM's.",
             "A retention is lower than before.",
+            "A volume's new address lacks images or unused files.",
             "The cluster would lose its quorum without a node that is being maintained.",
         ],
         next_steps: &[

@@ -51,15 +51,20 @@ fn an_upgraded_volume_is_tested_once_and_alerts_until_it_is_declared_safe() {
     let risks = crate::VolumeRisks {
         ignores_flushes: true,
         lacks_encryption: true,
+        is_public: true,
     };
     world.done(change(VolumeChange::RisksTested { risks }));
     assert!(testers(&world).is_empty());
     assert_eq!(
         alerts(&world),
-        ["volume-ignores-flushes", "volume-unencrypted"]
+        [
+            "volume-ignores-flushes",
+            "volume-unencrypted",
+            "volume-public"
+        ]
     );
     world.done(change(VolumeChange::SetCache { is_protected: true }));
-    assert_eq!(alerts(&world), ["volume-unencrypted"]);
+    assert_eq!(alerts(&world), ["volume-unencrypted", "volume-public"]);
     world.done(change(VolumeChange::SetCache {
         is_protected: false,
     }));

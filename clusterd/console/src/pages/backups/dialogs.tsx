@@ -61,15 +61,17 @@ export function RestoreDialog({ backup, exists }: { backup: Backup; exists: bool
     name: exists ? `${backup.vm}-restored` : backup.vm,
     volume: "",
     start: !exists,
+    connect: false,
     key: "",
   });
   const { volume, start, key } = values;
   const in_place = values.target === "in-place";
   const name = in_place ? backup.vm : values.name;
+  const connect = !in_place && values.connect;
   const needsKey = backup.key_id !== "" && keys?.every(({ id }) => id !== backup.key_id);
   const restore = async () => {
     // Without a name, the server refuses to replace another VM that has taken the name in the backup.
-    const body = { from: backup.volume, name: in_place ? "" : name, volume, start, in_place, backup_key: key };
+    const body = { from: backup.volume, name: in_place ? "" : name, volume, start, in_place, connect, backup_key: key };
     followOperation(`Restore of ${backup.vm}`, await call("VmRestore", { path: { backup: backup.name }, body }), name);
   };
   const flags = {
@@ -79,6 +81,7 @@ export function RestoreDialog({ backup, exists }: { backup: Backup; exists: bool
     volume,
     "key-file": needsKey && "backup.key",
     "no-start": !start,
+    connect,
   };
   return (
     <FormDialog
@@ -114,6 +117,13 @@ export function RestoreDialog({ backup, exists }: { backup: Backup; exists: bool
         {...field("volume")}
       />
       {needsKey && <KeyField backup={backup} {...field("key")} />}
+      {!in_place && (
+        <CheckField
+          label="Connect to the network"
+          hint="Otherwise, a copy whose original still exists is disconnected, and keeps only its teams' tags."
+          {...field("connect")}
+        />
+      )}
       <CheckField label="Start the VM" {...field("start")} />
     </FormDialog>
   );

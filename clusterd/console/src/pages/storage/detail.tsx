@@ -9,6 +9,8 @@ import { href } from "../../lib/router";
 import { Badge, ObjectLink, StateBadge, type Tone } from "../../ui/badge";
 import { Button } from "../../ui/button";
 import { confirm } from "../../ui/confirm";
+import { FormDialog, openDialog } from "../../ui/dialog";
+import { useForm } from "../../ui/form";
 import { Card, Page, Properties, Tabs } from "../../ui/layout";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
@@ -16,7 +18,7 @@ import { type Volume, VolumeActions } from "./actions";
 import { CephCard } from "./ceph";
 import { VolumeLoad } from "./load";
 import { Servers } from "./servers";
-import { TrashRetention } from "./trash-retention";
+import { PurgeField, TrashRetention } from "./trash-retention";
 import { Usage } from "./usage";
 
 /** Listing files reads the storage server's directory, so it is done less often than other reloads. */
@@ -109,22 +111,32 @@ const FILE_STATES: Partial<Record<File["state"], string>> = {
   trashed: "In the trash",
 };
 
-function leave(volume: string, path: string, keep: boolean) {
+function retain(volume: string, path: string) {
   confirm({
-    title: `${keep ? "Retain" : "Delete"} ${path}`,
-    text: keep ? (
-      "The file is kept. Add disk and Create VM can then attach it. An image's file becomes an image again."
-    ) : (
-      <>
-        <TrashRetention /> Other kinds of file cannot be restored.
-      </>
-    ),
-    action: keep ? "Retain file" : "Delete file",
-    danger: !keep,
+    title: `Retain ${path}`,
+    text: "The file is kept. Add disk and Create VM can then attach it. An image's file becomes an image again.",
+    action: "Retain file",
     operation: "VolumeFileLeave",
-    command: clusterctl(keep ? "volume retain" : "volume delete-file", [volume, path]),
-    run: () => call("VolumeFileLeave", { path: { volume }, body: { path, keep } }),
+    command: clusterctl("volume retain", [volume, path]),
+    run: () => call("VolumeFileLeave", { path: { volume }, body: { path, keep: true } }),
   });
+}
+
+function DeleteDialog({ volume, path }: { volume: string; path: string }) {
+  const { values, field } = useForm({ purge: false });
+  return (
+    <FormDialog
+      danger
+      title={`Delete ${path}`}
+      operation="VolumeFileLeave"
+      action="Delete file"
+      command={clusterctl("volume delete-file", [volume, path], values)}
+      onSubmit={() => call("VolumeFileLeave", { path: { volume }, body: { path, keep: false, ...values } })}
+    >
+      <p>{values.purge ? "The file cannot be restored." : <TrashRetention files="files" />}</p>
+      <PurgeField {...field("purge")} />
+    </FormDialog>
+  );
 }
 
 function Files({ volume }: { volume: string }) {
@@ -161,12 +173,16 @@ function Files({ volume }: { volume: string }) {
         <>
           {state === "trashed" && <a href={href("storage", "trash")}>Open the trash</a>}
           {state === "unknown" && (
-            <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, true)}>
+            <Button small operation="VolumeFileLeave" onClick={() => retain(volume, path)}>
               Retain
             </Button>
           )}
           {(state === "unknown" || state === "kept") && (
-            <Button small operation="VolumeFileLeave" onClick={() => leave(volume, path, false)}>
+            <Button
+              small
+              operation="VolumeFileLeave"
+              onClick={() => openDialog(<DeleteDialog volume={volume} path={path} />)}
+            >
               Delete
             </Button>
           )}

@@ -23,15 +23,23 @@ export function CloneDialog({ vm }: { vm: Vm }) {
     name: `${vm.name}-copy`,
     volume: "",
     start: false,
+    connect: false,
     tags: originalTags,
     cloudInit: NO_CLOUD_INIT,
   });
-  const { name, volume, start } = values;
+  const { name, volume, start, connect } = values;
   const hasNic = Boolean(vm.spec?.nics.length);
   const cloud_init = cloudInitOf(values.cloudInit, hasNic);
   const tags = values.tags === originalTags ? undefined : parseList(values.tags);
-  const body = { name, volume, start, cloud_init, tags, no_tags: tags?.length === 0 };
-  const flags = { volume, "no-start": !start, tag: tags, "no-tags": body.no_tags, ...cloudInitFlags(cloud_init) };
+  const body = { name, volume, start, connect, cloud_init, tags, no_tags: tags?.length === 0 };
+  const flags = {
+    volume,
+    "no-start": !start,
+    connect,
+    tag: tags,
+    "no-tags": body.no_tags,
+    ...cloudInitFlags(cloud_init),
+  };
   const clone = async () =>
     followOperation(`Clone of ${vm.name}`, await call("VmClone", { path: { vm: vm.name }, body }), name);
   return (
@@ -51,6 +59,11 @@ export function CloneDialog({ vm }: { vm: Vm }) {
           <CloudInitFields hasNic={hasNic} {...field("cloudInit")} />
         </Advanced>
       )}
+      <CheckField
+        label="Connect to the network"
+        hint="Otherwise, a copy without cloud-init data is disconnected, and keeps only its teams' tags."
+        {...field("connect")}
+      />
       <CheckField
         label="Start the copy"
         hint="It gets a new UUID and MAC addresses. Without cloud-init, the guest keeps its host name, keys and static IP addresses."

@@ -14,7 +14,7 @@ use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, ChangeRequest, parse_change, volume_named};
 use crate::admin::storage::credentials;
 use crate::admin::storage::volume_security::Security;
-use crate::admin::views;
+use crate::admin::{consent, views};
 use crate::host::broker::Broker;
 use crate::host::certify::{USUAL, certify};
 
@@ -40,8 +40,8 @@ impl AdminService {
             }
             return Ok(views::volume(&state, known));
         }
-        if request.protected_cache.is_some() {
-            return self.declare_cache(&change, known, request).await;
+        if request.protected_cache.is_some() || request.compresses.is_some() {
+            return self.declare(&change, known, request).await;
         }
         if request.external || !request.served_by.is_empty() {
             return self.set_servers(&change, known, request).await;
@@ -109,8 +109,21 @@ impl AdminService {
             redirected: Default::default(),
             ..known.clone()
         };
-        let (fence, settle_ms, mut report) = if is_block {
-            // A LUN's files are known only after the scan that follows.
+        if !known.is_device() {
+            let files = if is_block {
+                luns::scan_moved(&broker, &state, &moved).await?
+            } else {
+                let files = file_sizes(&broker, &state, &moved).await;
+                files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?
+            };
+            // A listing can take minutes, in which the old address may have gained files.
+            let state = self.state();
+            check_complete(&state, &moved, &files)?;
+            if !request.abandon_missing_files {
+                check_unused_files(&state, &moved, &files)?;
+            }
+        }
+        let (fence, settle_ms, report) = if is_block {
             luns::certify_moved(&broker, &state, (known, &moved)).await?
         } else {
             certify_copy(&broker, &state, &moved).await?
@@ -125,9 +138,6 @@ impl AdminService {
         self.propose(&change, command).await?;
         if let Some(account) = given {
             self.record_account(&change, known.id, &account).await?;
-        }
-        if is_block && !known.is_device() {
-            report += &self.check_moved(&change, known).await?;
         }
         let state = self.cluster_state()?;
         let view = VolumeView {
@@ -170,24 +180,19 @@ impl AdminService {
     }
 }
 
-/// Checks that a volume's files are at its new address, and returns its fence class, settle time and report there.
+/// Returns a volume's fence class, settle time and report at its new address.
 async fn certify_copy(
     broker: &Broker,
     state: &ClusterState,
     moved: &Volume,
 ) -> Result<(FenceClass, u32, String), Status> {
-    let files = file_sizes(broker, state, moved).await;
-    let files = files.map_err(|error| refuse(format!("cannot list {}: {error}", moved.url)))?;
-    check_complete(state, moved, &files)?;
-    let warning = missing_files_warning(state, moved, &files).unwrap_or_default();
-
     let tried = certify(broker, state, moved, USUAL).await;
     let tried = tried.map_err(|error| broker_failed(&error))?;
     let settle_ms = match tried.command {
         Some(Command::CertifyVolume { settle_ms, .. }) => settle_ms,
         _ => moved.settle_ms,
     };
-    Ok((tried.fence, settle_ms, warning + &tried.report))
+    Ok((tried.fence, settle_ms, tried.report))
 }
 
 /// Parses the new address. A volume that requires TLS keeps its CA, unless the request replaces it or turns TLS off.
@@ -259,11 +264,7 @@ fn check_fills(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Resu
 }
 
 /// Refuses an unfinished copy, in which a disk is missing or short, or a snapshot's file is missing.
-pub(super) fn check_complete(
-    state: &ClusterState,
-    volume: &Volume,
-    files: &FileSizes,
-) -> Result<(), Status> {
+fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
     check_fills(state, volume, files)?;
     for vm in state.vms.records() {
         let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
@@ -284,28 +285,31 @@ pub(super) fn check_complete(
     Ok(())
 }
 
-/// Names the images and unused files that a copy lacks. They must not keep the VMs from running if the old server is gone.
-pub(super) fn missing_files_warning(
+/// Refuses a copy that lacks an image or an unused file. They can be given up, so that VMs run if the old server is gone.
+fn check_unused_files(
     state: &ClusterState,
     volume: &Volume,
     files: &FileSizes,
-) -> Option<String> {
+) -> Result<(), Status> {
     const NAMED_MAX: usize = 10;
-    let images = state.images.values().filter(|it| it.content.is_some());
-    let images = images.map(|it| (it.volume, &it.path));
+    let images = state.images.values();
+    let images = images.filter(|it| it.content.is_some() && it.fault.is_none());
+    let images = images.map(|it| (it.volume, &it.path, it.size_bytes));
     let kept = state.leftovers.values().filter(|it| it.keep);
     let missing: Vec<&str> = images
-        .chain(kept.map(|it| (it.volume, &it.path)))
-        .filter(|(id, path)| *id == volume.id && !files.contains_key(*path))
-        .map(|(_, path)| path.as_str())
+        .chain(kept.map(|it| (it.volume, &it.path, 0)))
+        .filter(|(id, path, bytes_min)| *id == volume.id && files.get(*path) < Some(bytes_min))
+        .map(|(_, path, _)| path.as_str())
         .collect();
-    (!missing.is_empty()).then(|| {
-        format!(
-            "WARNING: the new address lacks {} of the images, kept files and files in the trash, such as {}; copy them before you retire the old storage\n",
-            missing.len(),
-            missing[..missing.len().min(NAMED_MAX)].join(", ")
-        )
-    })
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(consent::required(format!(
+        "{} lacks {} of the images, kept files and files in the trash, such as {}; finish the copy, or give them up with --abandon-missing-files",
+        volume.url,
+        missing.len(),
+        missing[..missing.len().min(NAMED_MAX)].join(", ")
+    )))
 }
 
 #[cfg(test)]

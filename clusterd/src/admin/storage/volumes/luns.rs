@@ -1,24 +1,18 @@
 //! The steps of `volume add` and `volume set` that only LUNs and devices with reservations need.
 
-use std::time::Duration;
-
 use cluster_model::replicated::level::LUNS;
-use cluster_model::{ClusterState, Command, FenceClass, NodeId, Rejection, Volume, VolumeId};
-use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, VolumeProbe};
+use cluster_model::{ClusterState, FenceClass, NodeId, Rejection, Volume, VolumeId};
+use proto::broker::{AdoptVolumeReply, AdoptVolumeRequest, ListDisksRequest, VolumeProbe};
 use storage_disk::volume::{DeviceUrl, LunUrl, VolumeAddress};
 use tonic::{Code, Status};
 
-use super::address::{check_complete, missing_files_warning};
 use super::broker_failed;
-use super::definition_files::file_sizes;
+use super::definition_files::FileSizes;
 use crate::admin::error::{invalid, rejected, status};
 use crate::admin::service::{AdminService, ChangeRequest};
 use crate::host::broker::{self, Broker};
 use crate::host::certify::{USUAL, certify};
 use crate::host::luns;
-
-/// The time that `volume set` waits for the scan of a LUN.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(super) fn parse(url: &str) -> Option<LunUrl> {
     url.parse::<VolumeAddress>().ok()?.into_lun()
@@ -125,6 +119,18 @@ pub(super) fn check_fence(url: &str, adopted: &AdoptVolumeReply) -> Result<(), S
     }
 }
 
+/// Lists the files of a LUN at a new address, which no node has attached yet.
+pub(super) async fn scan_moved(
+    broker: &Broker,
+    state: &ClusterState,
+    moved: &Volume,
+) -> Result<FileSizes, Status> {
+    let volume = Some(broker::volume(state, moved, &Default::default()));
+    let files = broker.scan_lun(ListDisksRequest { volume }).await;
+    let files = files.map_err(|error| broker_failed(&error))?.into_iter();
+    Ok(files.map(|file| (file.path, file.size_bytes)).collect())
+}
+
 /// Returns the fence class, settle time and report of a device volume at a new address.
 pub(super) async fn certify_moved(
     broker: &Broker,
@@ -158,63 +164,6 @@ pub(super) async fn certify_moved(
 }
 
 impl AdminService {
-    /// Compares a LUN at a new address with the records, once it is scanned. Returns a warning if it lacks unused files.
-    ///
-    /// Only the nodes' LUN servers can list its files, so the address was changed first. An outdated copy is refused by
-    /// changing it back.
-    pub(super) async fn check_moved(
-        &self,
-        change: &ChangeRequest<'_>,
-        old: &Volume,
-    ) -> Result<String, Status> {
-        let scanned = async {
-            while self
-                .state()
-                .luns
-                .get(&old.id)
-                .is_some_and(|it| !it.is_scanned)
-            {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        let is_scanned = tokio::time::timeout(SCAN_TIMEOUT, scanned).await.is_ok();
-        let (state, broker) = (self.state(), self.backend.broker()?);
-        let moved = state.volumes.get(&old.id).filter(|_| is_scanned);
-        let files = match moved {
-            Some(moved) => file_sizes(&broker, &state, moved).await.ok(),
-            None => None,
-        };
-        let Some((moved, files)) = moved.zip(files) else {
-            return Ok(
-                "WARNING: the LUN is not scanned yet, so its files were not checked\n".into(),
-            );
-        };
-        if check_complete(&state, moved, &files).is_ok() {
-            return Ok(missing_files_warning(&state, moved, &files).unwrap_or_default());
-        }
-        let back = Command::RelocateVolume {
-            volume: old.id,
-            url: old.url.clone(),
-            tls_ca: old.tls_ca.clone(),
-            fence: old.fence,
-            settle_ms: old.settle_ms,
-        };
-        let outcome = match self.propose_part(change, "back", back).await {
-            Ok(_) => "the volume keeps its address; copy the LUN again".to_owned(),
-            Err(error) => format!(
-                "its address cannot be changed back ({}); stop its VMs, and run: clusterctl volume set {} --url '{}'",
-                error.message(),
-                old.name,
-                old.url
-            ),
-        };
-        let message = format!(
-            "{} is an outdated copy of {}, because disks or snapshots are missing or short; {outcome}",
-            moved.url, old.name
-        );
-        Err(status(Code::FailedPrecondition, "E-VOLUME", message))
-    }
-
     /// Waits until a new LUN is formatted, and tests its fence with the help of another node. Returns the report of a
     /// test that adds to `first`.
     pub(super) async fn finish_lun(

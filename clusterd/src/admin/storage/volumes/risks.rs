@@ -19,7 +19,7 @@ fn set_cache(volume: VolumeId, is_protected: bool) -> Command {
 }
 
 impl AdminService {
-    /// Tests a volume that is about to be added, and refuses it if its flushes are implausibly fast.
+    /// Tests a volume that is about to be added, and refuses it if it is public or its flushes are implausibly fast.
     pub(super) async fn check_new_volume(
         &self,
         url: &str,
@@ -27,6 +27,10 @@ impl AdminService {
     ) -> Result<VolumeRisks, Status> {
         let risks = self.backend.broker()?.test_risks(request).await;
         let risks = risks.map_err(|error| broker_failed(&error))?;
+        if risks.is_public {
+            let message = format!("cannot add {url}: {}", VolumeRisks::PUBLIC_ADVICE);
+            return Err(status(Code::FailedPrecondition, "E-VOLUME", message));
+        }
         if risks.ignores_flushes {
             let advice = VolumeKind::of(url).flush_advice();
             let message = format!(
@@ -78,7 +82,8 @@ impl AdminService {
             .collect())
     }
 
-    pub(super) async fn declare_cache(
+    /// Records a property of the storage that only its administrator knows.
+    pub(super) async fn declare(
         &self,
         change: &ChangeRequest<'_>,
         volume: &Volume,
@@ -88,14 +93,21 @@ impl AdminService {
             change: request.change.clone(),
             name: request.name.clone(),
             protected_cache: request.protected_cache,
+            compresses: (request.compresses).filter(|_| request.protected_cache.is_none()),
             ..VolumeSetRequest::default()
         };
         if request != alone {
             return Err(invalid(
-                "change `protected_cache` separately from other settings",
+                "change `protected_cache` and `compresses` each separately from other settings",
             ));
         }
-        let command = set_cache(volume.id, request.protected_cache());
+        let command = match request.compresses {
+            Some(compresses) => Command::Volume {
+                volume: volume.id,
+                change: VolumeChange::SetCompression { compresses },
+            },
+            None => set_cache(volume.id, request.protected_cache()),
+        };
         self.propose(change, command).await?;
         let state = self.state();
         Ok(views::volume(

@@ -36,6 +36,23 @@ fn unknown_size_and_the_setting_skip_the_check() {
 }
 
 #[test]
+fn a_compressing_volume_needs_only_its_reserve() {
+    let mut world = world();
+    world.state.level = 6;
+    let volume = world.volume();
+    let advises = |world: &World, free_bytes| {
+        let fits = check(&world.state, volume, (20 * GIB, free_bytes), 9 * GIB, false);
+        fits.map_err(|it| it.to_string().contains("--compresses"))
+    };
+    assert_eq!(advises(&world, GIB), Err(true));
+    assert_eq!(advises(&world, GIB - 1), Err(false));
+    let change = crate::replicated::command::VolumeChange::SetCompression { compresses: true };
+    world.done(Command::Volume { volume, change });
+    assert_eq!(advises(&world, GIB), Ok(()));
+    assert_eq!(advises(&world, GIB - 1), Err(false));
+}
+
+#[test]
 fn every_copy_of_a_linked_disk_counts_its_image() {
     let mut world = world_with_image();
     let (shared, library) = (world.volume(), add_library(&mut world));
