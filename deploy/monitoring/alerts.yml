@@ -139,7 +139,7 @@ groups:
 
       - alert: BatonNeedsAttention
         expr: |
-          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|cluster-shutdown|node-maintenance|kvm-missing|vhost-net-missing|lun-rescan-needed|image-damaged|volume-ignores-flushes|volume-public|volume-unencrypted|duplicate-address|cpu-baseline|ceph-warning|ceph-redundancy|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|scheduled-snapshot-failed|backup-prune-failed|backup-verify-failed|operation-failing|table-full|token-ends"}) > 0
+          max by (job, kind) (clusterd_alerts{kind=~"ha-disarmed|cluster-shutdown|node-maintenance|kvm-missing|vhost-net-missing|lun-rescan-needed|image-damaged|volume-ignores-flushes|volume-public|volume-unencrypted|duplicate-address|cpu-baseline|ceph-warning|ceph-redundancy|votes-needed|failover-capacity|rule-violated|off-migration-networks|move-unfinished|scheduled-vm-absent|scheduled-snapshot-failed|backup-prune-failed|backup-same-volume|backup-verify-failed|operation-failing|table-full|token-ends"}) > 0
         for: 30m
         labels: { severity: warning }
         annotations:

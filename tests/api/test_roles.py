@@ -144,7 +144,7 @@ def test_a_token_with_tags_neither_sees_nor_changes_another_vm(
     # A drain that cannot finish names the VM in its status.
     node = admin.get(f"/v1/vms/{FOREIGN_VM}")["node"]
     admin.call("PUT", "/v1/rules/pin", {"kind": "possible-owners", "vms": [FOREIGN_VM], "nodes": [node]})
-    admin.post(f"/v1/nodes/{node}/drain")
+    admin.post(f"/v1/nodes/{node}/drain", {"allow_quorum_loss": True})
     wait_for("the drain to report the VM", lambda: admin.get(f"/v1/nodes/{node}/drain")["stuck"])
     changes = admin.get("/v1/audit", object=f"vm/{FOREIGN_VM}", kind="change")
 

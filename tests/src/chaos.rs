@@ -341,6 +341,7 @@ impl World {
                 cluster_networks: Some(Network::CLUSTER.map(Network::name).join(",")),
                 ..Settings::default()
             }),
+            prune: false,
         };
         cluster.api().await?.api.settings_set(request).await?;
         if let Some(url) = server.second() {

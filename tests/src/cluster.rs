@@ -207,6 +207,7 @@ impl TestCluster {
         let request = proto::admin::SettingsSetRequest {
             change: Some(clusterctl::client::change(None, "test")),
             settings: Some(Settings::default()),
+            prune: false,
         };
         self.api_of(node).await?.api.settings_set(request).await?;
         self.arm(node, "")

@@ -11,8 +11,9 @@ use crate::{build, git, sizes, terraform, test};
 const RELEASES: &str = "tests/releases";
 const PROGRAMS: [&str; 4] = ["clusterctl", "clusterd", "storage-broker", "vmm"];
 /// The tests of release 0.3.0's clients that break by intention. They clear a value by omitting it, detach a disk
-/// without `detach_disks`, or turn the trash off.
-const BROKEN_CLIENT_TESTS: [&str; 7] = [
+/// without `detach_disks`, drain without `allow_quorum_loss`, or turn the trash off.
+const BROKEN_CLIENT_TESTS: [&str; 8] = [
+    "test_a_node_that_the_quorum_needs_is_not_drained",
     "test_drift_is_detected_and_reverted",
     "test_every_setting_can_be_set_imported_and_removed",
     "test_a_running_vm_restarts_only_when_allowed",

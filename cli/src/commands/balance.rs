@@ -9,7 +9,7 @@ use proto::admin::{
 
 use crate::Context;
 use crate::client::CliError;
-use crate::commands::remote::moves::{self, MappingArgs};
+use crate::commands::remote::moves::{self, RemoteMoveArgs};
 use crate::output::{self, Format};
 
 /// Subcommands of `balance`.
@@ -32,7 +32,7 @@ pub enum Command {
         with_storage: bool,
         /// Volume and network mappings.
         #[command(flatten)]
-        mapping: MappingArgs,
+        mapping: RemoteMoveArgs,
     },
     /// Show the cluster's load balance and whether automatic balancing is enabled.
     Status,

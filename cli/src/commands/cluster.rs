@@ -61,6 +61,9 @@ Examples:
         /// One or more `setting=value` pairs.
         #[arg(required = true)]
         settings: Vec<String>,
+        /// Allow a lower `backups_kept`, which deletes the oldest backups of the cluster state.
+        #[arg(long)]
+        prune: bool,
     },
 }
 
@@ -83,7 +86,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .into_inner();
             print_settings(c, reply.settings, &[])
         }
-        Command::Set { settings } => {
+        Command::Set { settings, prune } => {
             let (settings, names) = parse_settings(&settings).map_err(CliError::local)?;
             let mut connection = c.connect().await?;
             if names
@@ -108,6 +111,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 .settings_set(SettingsSetRequest {
                     change: c.change(),
                     settings: Some(settings),
+                    prune,
                 })
                 .await?
                 .into_inner();

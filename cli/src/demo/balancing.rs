@@ -94,6 +94,7 @@ async fn set(connection: &mut Connection, settings: Settings) -> Result<(), CliE
     let request = SettingsSetRequest {
         change: Some(change(None, "demo")),
         settings: Some(settings),
+        prune: false,
     };
     connection.api.settings_set(request).await?;
     Ok(())

@@ -102,6 +102,7 @@ impl LocalCluster {
             let request = proto::admin::SettingsSetRequest {
                 change: change(),
                 settings: self.plan.settings.clone(),
+                prune: false,
             };
             first.api.settings_set(request).await?;
         }

@@ -1,5 +1,7 @@
 //! Finds the VMs that lack a useful backup, and the schedules that do not provide one.
 
+use std::collections::BTreeMap;
+
 use super::Schedule;
 use crate::ids::{VmId, VolumeId};
 use crate::replicated::event::counted;
@@ -44,6 +46,20 @@ pub fn vms_without_backup(state: &ClusterState, now_ms: u64) -> Vec<&Vm> {
         .records()
         .filter(|vm| has_data(vm) && !is_covered(vm))
         .collect()
+}
+
+/// The VMs whose schedules all write to volumes that hold their disks, although another volume could take the backups.
+pub(crate) fn vms_beside_their_backups(state: &ClusterState) -> Vec<&Vm> {
+    let schedules = || state.operations.schedules.values();
+    let is_exposed = |vm: &&Vm| {
+        let mut selecting = schedules().filter(|it| it.selects(vm));
+        let mut volumes = state.volumes.values();
+        selecting.all(|it| has_disk_on(vm, it.spec.volume))
+            && volumes.any(|it| !it.is_device() && !has_disk_on(vm, it.id))
+    };
+    let scheduled = schedules().flat_map(|it| it.vms(state));
+    let exposed = BTreeMap::from_iter(scheduled.filter(is_exposed).map(|vm| (vm.id, vm)));
+    exposed.into_values().collect()
 }
 
 /// The likely mistakes in a schedule's definition.

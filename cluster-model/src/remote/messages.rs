@@ -141,4 +141,7 @@ pub struct Placement {
     pub mappings: Vec<String>,
     /// The differences that the move will cause.
     pub warnings: Vec<String>,
+    /// Whether a backup schedule will select the VM. Release 0.3.0 does not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_backup_schedule: bool,
 }

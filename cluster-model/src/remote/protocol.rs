@@ -497,6 +497,7 @@ fn place(
             .name
             .clone(),
         copied_bytes: copied.map(|disk| disk.size_bytes).sum(),
+        has_backup_schedule: state.has_backup_schedule(&arrival.vm),
         mappings: arrival.mappings,
         warnings: arrival.warnings,
     };

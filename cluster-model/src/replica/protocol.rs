@@ -211,6 +211,7 @@ fn placement(state: &ClusterState, cluster: &str, offer: &Offer) -> Response {
                 .get(&arrival.node)
                 .map_or(offer.name.clone(), |it| it.name.clone()),
             copied_bytes: arrival.vm.disks.iter().map(|it| it.size_bytes).sum(),
+            has_backup_schedule: false,
             mappings: arrival.mappings.iter().map(|it| worded(it)).collect(),
             warnings: arrival.warnings.iter().map(|it| worded(it)).collect(),
         }),

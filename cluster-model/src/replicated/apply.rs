@@ -188,7 +188,8 @@ impl ClusterState {
         };
         let tokens_before = self.token_last;
         let draft = self.draft_record(index, envelope);
-        let reply = match self.dispatch(&mut entry, &envelope.command) {
+        let checked = self.check_update(envelope);
+        let reply = match checked.and_then(|()| self.dispatch(&mut entry, &envelope.command)) {
             Ok(outcome) => {
                 self.forget_overridden_stops(&envelope.command);
                 Reply::Done { index, outcome }

@@ -38,6 +38,10 @@ pub struct AuditContext {
     /// none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub token: String,
+    /// The [revision](crate::ClusterState::revision_of) of the object from which the command was built, from level 6.
+    /// A record does not keep it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expects: Option<u64>,
 }
 
 /// A request of a user.

@@ -46,6 +46,9 @@ pub enum Rejection {
         /// A description of the caller's expectation.
         expected: String,
     },
+    /// Another entry has changed the object from which an update was built.
+    #[error("{}", text!(ChangedMeanwhile))]
+    ChangedMeanwhile,
     /// The VM has an owner.
     #[error("{}", text!(VmOwned, vm, owner))]
     Owned { vm: VmId, owner: NodeId },

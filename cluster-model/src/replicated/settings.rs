@@ -341,6 +341,7 @@ impl Settings {
             heartbeat_ms,
             freeze_ms,
             lost_ms,
+            migration_channels: 0,
             storage_leases: true,
             cluster_fallbacks: true,
             uplink_wait_s: 30,

@@ -569,6 +569,7 @@ mod tests {
             (options.transport, options.channels)
         };
         let asked = MigrationOptions::default();
+        world.settings(|settings| settings.migration_channels = 0);
         assert_eq!(now(&world, &asked), (Some(Transport::Compression), 2));
         world.settings(|settings| settings.migration_transport = Transport::Multichannel);
         assert_eq!(now(&world, &asked), (Some(Transport::Multichannel), 4));

@@ -15,9 +15,10 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 50] = [
+pub const KINDS: [&str; 51] = [
     NO_QUORUM,
     "backup-prune-failed",
+    "backup-same-volume",
     "backup-verify-failed",
     "backups-fail",
     "ceph-failure",

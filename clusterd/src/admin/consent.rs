@@ -1,7 +1,11 @@
-//! Refuses a request that would lose data as a side effect, unless it has the field that allows that.
+//! Refuses a request that would lose data or protection as a side effect, unless it has the field that allows that.
 
+use std::collections::BTreeSet;
+
+use cluster_model::cluster::quorum::may_power_off_without;
 use cluster_model::operations::Retention;
-use proto::admin::{Bus, DiskSpec};
+use cluster_model::{ClusterState, NodeId, Settings};
+use proto::admin::{Bus, DiskSpec, RemoteMove};
 use tonic::{Code, Status};
 
 use super::error::status;
@@ -47,6 +51,48 @@ pub(super) fn keep_retention(
         ))),
         None => Ok(()),
     }
+}
+
+/// Refuses settings that keep fewer backups of the cluster state. Those have no trash.
+pub(super) fn keep_cluster_backups(stored: &Settings, written: &Settings) -> Result<(), Status> {
+    let (old, new) = (stored.backups_kept, written.backups_kept);
+    // 0 is invalid, which the log reports.
+    if (1..old).contains(&new) {
+        return Err(required(format!(
+            "lowering backups_kept from {old} to {new} deletes the oldest backups of the cluster state; to allow that, add --prune"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses to drain nodes whose votes the quorum needs, because a drain prepares a power-off. A standalone host leaves
+/// no other node without a quorum.
+pub(super) fn keep_quorum(
+    state: &ClusterState,
+    drained: &BTreeSet<NodeId>,
+    suspect: &BTreeSet<NodeId>,
+) -> Result<(), Status> {
+    let away = drained | suspect;
+    let is_spare = |node: &NodeId| may_power_off_without(state, *node, &away).is_ok();
+    if state.nodes.len() == 1 || drained.iter().all(is_spare) {
+        return Ok(());
+    }
+    let names: Vec<String> = drained.iter().map(|it| state.node_label(*it)).collect();
+    Err(required(format!(
+        "the cluster would lose its quorum without {}, because no majority of its voters would be in service; see: clusterctl node list; to drain anyway, add --allow-quorum-loss",
+        names.join(" and ")
+    )))
+}
+
+/// Refuses a move to another cluster after which the VM would no longer be backed up.
+pub(super) fn keep_backups(plan: &RemoteMove) -> Result<(), Status> {
+    if plan.ends_backups {
+        return Err(required(format!(
+            "{} has a backup schedule here, but none is known to cover it on {}; create one there for its tags or for all VMs, or add --without-backups",
+            plan.vm, plan.remote
+        )));
+    }
+    Ok(())
 }
 
 /// The refusal of a request that lacks the field which allows its side effect.

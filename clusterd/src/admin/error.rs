@@ -139,7 +139,7 @@ pub fn rejected(state: &ClusterState, rejection: &Rejection) -> Status {
         Rejection::Unknown { .. } => (Code::NotFound, "E-NOTFOUND"),
         Rejection::BadSpec { .. } => (Code::InvalidArgument, "E-SPEC"),
         Rejection::BadSettings(_) => (Code::InvalidArgument, "E-SETTING"),
-        Rejection::Stale { .. } => (Code::Aborted, "E-STALE"),
+        Rejection::Stale { .. } | Rejection::ChangedMeanwhile => (Code::Aborted, "E-STALE"),
         Rejection::Owned { .. } => (Code::FailedPrecondition, "E-RUNNING"),
         Rejection::NotRunning { .. } | Rejection::NotDesired { .. } => {
             (Code::FailedPrecondition, "E-STOPPED")

@@ -73,7 +73,7 @@ impl MailService {
     ) -> Result<MailView, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let state = self.admin.confirmed_state().await?;
+        let state = self.admin.state_for_update(&change).await?;
         if self.admin.answered(&change)?.is_some() {
             let stored = state.mail.as_ref().and_then(|it| it.password.as_ref());
             providers::check_repeated(&self.node, request.password.as_deref(), stored).await?;

@@ -23,7 +23,7 @@ impl AdminService {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
         let (state, written) = (
-            self.confirmed_state().await?,
+            self.state_for_update(&change).await?,
             request.network.unwrap_or_default(),
         );
         let name = name(&written.name)?;

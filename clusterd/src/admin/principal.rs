@@ -157,6 +157,7 @@ impl Principal {
             method: self.call.to_string(),
             content: self.content,
             token: self.token_id(),
+            expects: None,
         }
     }
 

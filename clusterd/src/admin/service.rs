@@ -4,8 +4,9 @@ mod consistency;
 mod streams;
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use cluster_model::scheduling::admission;
 use cluster_model::{
     AdmissionPolicy, ClusterState, Command, ConditionalCommand, Envelope, LogIndex, Node, Object,
@@ -213,11 +214,17 @@ impl AdminService {
             Command::DefineVm { .. } => redefinition_rejected,
             _ => rejected,
         };
+        let mut asked = change.principal.record(&change.reason);
+        // A creation has its own precondition, with a clearer error.
+        let is_update = !matches!(command, Command::Conditional(_));
+        asked.expects = (change.based_on.get())
+            .filter(|read| is_update && read.level >= SAFE_DEFAULTS)
+            .map(|read| read.revision_of(&command));
         let envelope = Envelope {
             request: RequestId(request.to_owned()),
             actor: change.actor.clone(),
             at_ms: self.backend.wall_ms(),
-            asked: Some(change.principal.record(&change.reason)),
+            asked: Some(asked),
             command,
         };
         let envelope = match self.learner_of_hook(change.principal, &state) {
@@ -238,6 +245,8 @@ pub(super) struct ChangeRequest<'a> {
     pub(super) request: String,
     pub(super) actor: String,
     pub(super) reason: String,
+    /// The state with which an update was completed; see [`AdminService::state_for_update`].
+    pub(super) based_on: OnceLock<Arc<ClusterState>>,
 }
 
 /// Validates the metadata that every change carries.
@@ -266,6 +275,7 @@ pub(super) fn parse_change(
         // An authenticated name overrides the one in the request.
         actor: principal.name(&change.actor),
         reason: change.reason,
+        based_on: OnceLock::new(),
     })
 }
 

@@ -344,6 +344,7 @@ fn drain(dry_run: bool) -> Request<NodeDrainRequest> {
         change: change(),
         node: "n1".into(),
         dry_run,
+        allow_quorum_loss: true,
         ..Default::default()
     })
 }
@@ -407,6 +408,20 @@ async fn plans_fail_without_the_leaders_reports() {
         .unwrap_err();
     assert_eq!(code(&refused), expected);
     assert_eq!(*service.state(), cluster(), "nothing was changed");
+}
+
+#[tokio::test]
+async fn a_nic_does_not_change_on_a_silent_host() {
+    let service = api(cluster(), unknown());
+    let nics = [cluster_model::NicSpec {
+        bridge: "br0".into(),
+        ..Default::default()
+    }];
+    let state = service.state();
+    let unchanged = service.check_nic_changes(&state, FIRST_NODE, &nics, &nics);
+    unchanged.await.unwrap();
+    let changed = service.check_nic_changes(&state, FIRST_NODE, &[], &nics);
+    assert_eq!(code(&changed.await.unwrap_err()).1, "E-BRIDGE");
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ pub(super) mod exports;
 pub(super) mod mac_addresses;
 mod migrate;
 pub(super) mod migrations;
+pub(super) mod passwords;
 mod preparation;
 pub(super) mod printable;
 pub(super) mod revision;
@@ -66,6 +67,8 @@ impl AdminService {
             .with_content(&mac_addresses::without_generated(&request));
         let change = parse_change(principal, request.change)?;
         if let Some((_, Outcome::Vm(id))) = self.answered(&change)? {
+            let written = passwords::cloud_init_of(request.spec.as_ref());
+            self.check_repeated_password(&change, &request.name, written)?;
             return self.prepared_reply(id).await;
         }
         let vm_name = name(&request.name)?;

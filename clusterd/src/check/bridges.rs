@@ -92,6 +92,7 @@ pub async fn describe(config: &Config, names: &[String]) -> io::Result<Vec<Bridg
                 name: name.clone(),
                 exists: socket.exists(),
                 up: true,
+                mtu: super::MTU_USUAL,
                 ..BridgeFacts::default()
             };
         }
@@ -112,6 +113,7 @@ pub async fn describe(config: &Config, names: &[String]) -> io::Result<Vec<Bridg
                 .is_some_and(|flags| flags.contains(&"UP".into())),
             stp: enabled("stp_state"),
             vlan_filtering: enabled("vlan_filtering"),
+            mtu: link["mtu"].as_u64().map_or(0, |mtu| mtu as u32),
         }
     };
     Ok(names.iter().map(describe).collect())

@@ -394,6 +394,7 @@ async fn tokens_limit_calls_and_are_audited() {
             downtime_max_ms: Some(200),
             ..Default::default()
         }),
+        prune: false,
     };
     let add = || NodeAddRequest {
         change: change(),

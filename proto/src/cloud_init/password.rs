@@ -95,6 +95,15 @@ pub fn reuse(options: &mut CloudInitOptions, stored: &str) {
     }
 }
 
+/// Whether the `stored` user data has the password of the options, or they have none.
+pub fn is_stored(options: &CloudInitOptions, stored: &str) -> bool {
+    let mut options = options.clone();
+    reuse(&mut options, stored);
+    let given = options.password();
+    let given = check(given).unwrap_or(given);
+    given.is_empty() || super::read::login(stored).is_some_and(|it| it.password() == given)
+}
+
 /// Whether the text is a hash that [`hash`] leaves unchanged.
 pub(super) fn is_hash(text: &str) -> bool {
     method(text).is_some_and(|method| METHODS.contains(&method))

@@ -57,6 +57,7 @@ async fn soak(cluster: &mut TestCluster, args: &Args) -> anyhow::Result<String> 
             balance_auto: Some(false),
             ..Settings::default()
         }),
+        prune: false,
     };
     cluster.api().await?.api.settings_set(request).await?;
     for (name, memory_mib, working_set_mib, dirty_mib_s) in VMS {

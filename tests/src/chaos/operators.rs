@@ -183,7 +183,7 @@ impl Operators {
                 let request = NodeDrainRequest {
                     change: change(),
                     node: node.clone(),
-                    dry_run: false,
+                    allow_quorum_loss: true,
                     ..Default::default()
                 };
                 api.node_drain(request).await?;
@@ -224,6 +224,7 @@ impl Operators {
                         isolation_delay_s: Some(delay_s),
                         ..Settings::default()
                     }),
+                    prune: false,
                 };
                 api.settings_set(request).await?;
                 Ok(format!("on isolation {response}, after {delay_s} s"))

@@ -134,6 +134,7 @@ impl Runner {
                 migration_transport: transport.map(Into::into),
                 ..Settings::default()
             }),
+            prune: false,
         };
         cluster.api().await?.api.settings_set(request).await?;
         if !profile.storage_leases {

@@ -111,6 +111,7 @@ impl Cluster {
                 trash_retention_s: Some(1),
                 ..Default::default()
             }),
+            prune: false,
         };
         runtime.block_on(async {
             anyhow::Ok(local.connect_any().await?.api.settings_set(request).await?)

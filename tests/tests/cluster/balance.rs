@@ -23,7 +23,9 @@ async fn only_n1_takes_machines() -> anyhow::Result<TestCluster> {
     })
     .await?;
     for node in ["n2", "n3"] {
-        cluster.does(&format!("drain {node} --yes")).await?;
+        cluster
+            .does(&format!("drain {node} --yes --allow-quorum-loss"))
+            .await?;
     }
     Ok(cluster)
 }
@@ -292,7 +294,9 @@ async fn uncordon_without_failback_moves_nothing() -> anyhow::Result<()> {
     for name in ["vm-a", "vm-b"] {
         drained = cluster.create(&TestVm::small(name)).await?.node;
     }
-    cluster.does(&format!("drain {drained} --yes")).await?;
+    cluster
+        .does(&format!("drain {drained} --yes --allow-quorum-loss"))
+        .await?;
     ensure!(cluster.vm("vm-b").await?.node != drained);
     let moved = migrations(&cluster).await?.len();
     cluster.does(&format!("uncordon {drained}")).await?;

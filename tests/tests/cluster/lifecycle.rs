@@ -101,6 +101,7 @@ async fn drain_empties_a_node_and_failback_refills_it() -> anyhow::Result<()> {
             change: change(),
             node: node.clone(),
             dry_run: false,
+            allow_quorum_loss: true,
             ..Default::default()
         })
         .await?;

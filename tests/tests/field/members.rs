@@ -76,7 +76,12 @@ async fn second_drained_voter_must_stay_on() -> anyhow::Result<()> {
     let safe = "safe to power off";
     let output = cluster.ctl(&["-y", "drain", first]).await?.ended(0)?;
     ensure!(output.out.contains(safe), "{output:?}");
-    let output = cluster.ctl(&["-y", "drain", second]).await?.ended(0)?;
+    let flag = "--allow-quorum-loss";
+    cluster.refuses(&format!("-y drain {second}"), flag).await?;
+    let output = cluster
+        .ctl(&["-y", "drain", second, flag])
+        .await?
+        .ended(0)?;
     ensure!(
         !output.out.contains(safe) && output.out.contains(first),
         "{output:?}"
@@ -140,7 +145,7 @@ async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
     ctl("cluster set lost_ms=600000").await?;
     cluster.relay.block_inbound(cluster.ip(blocked));
     // Its replica lags only once the log has grown.
-    ctl(&format!("drain {drained} --yes")).await?;
+    ctl(&format!("drain {drained} --yes --allow-quorum-loss")).await?;
     let status = wait_until("the alert", async || {
         let status = ctl("status -o json").await?.json()?;
         let alerts = status["alerts"].to_string();
@@ -152,7 +157,7 @@ async fn unreachable_voter_does_not_count() -> anyhow::Result<()> {
         "{status}"
     );
     let warning = format!("keep {drained} powered on while {blocked} is down");
-    for options in ["--yes", "--dry-run"] {
+    for options in ["--yes --allow-quorum-loss", "--dry-run"] {
         let output = ctl(&format!("drain {drained} {options} -o json"))
             .await?
             .out;

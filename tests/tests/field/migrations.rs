@@ -136,7 +136,7 @@ async fn stop_delete_and_drain_during_migration() -> anyhow::Result<()> {
             let asked: &[&str] = match what {
                 "stop" => &["vm", "stop", "hot"],
                 "force" => &["vm", "stop", "hot", "--force"],
-                "drain" => &["-y", "--no-wait", "drain", &here],
+                "drain" => &["-y", "--no-wait", "drain", &here, "--allow-quorum-loss"],
                 _ => &["-y", "vm", "delete", "hot"],
             };
             let output = cluster.ctl(asked).await?;

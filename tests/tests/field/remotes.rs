@@ -136,8 +136,18 @@ async fn a_backup_schedule_covers_a_vm_that_returns() -> anyhow::Result<()> {
             super::backups::distant_time()
         ))
         .await?;
-        pair.send(0, "web", "--with-storage").await?;
+        for line in ["migrate web", "-y drain n1"] {
+            let line = format!("{line} --to-cluster west --with-storage");
+            east.refuses(&line, "--without-backups").await?;
+        }
+        pair.send(0, "web", "--with-storage --without-backups")
+            .await?;
         alert(east, "scheduled-vm-absent").await?;
+        // The VM's return needs no flag, because a schedule awaits it.
+        let all = "backup schedule set all --all-vms --to-volume vol-a --keep-last 1 --at";
+        let west = &pair.0[1];
+        west.does(&format!("{all} {}", super::backups::distant_time()))
+            .await?;
         pair.send(1, "web", "--with-storage").await?;
         alert_ends(east, "scheduled-vm-absent").await?;
         let listed = east.does("backup schedule list").await?;

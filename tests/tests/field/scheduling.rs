@@ -171,7 +171,7 @@ async fn placement_rules_are_checked_and_repaired() -> anyhow::Result<()> {
     let preview = format!("--token {token} migrate app --dry-run");
     cluster.refuses(&preview, "E-DENIED").await?;
 
-    let drained = json(&cluster, "drain n1 n2 --deadline 5m").await?;
+    let drained = json(&cluster, "drain n1 n2 --deadline 5m --allow-quorum-loss").await?;
     ensure!(
         drained[0]["gone"] == 2 && drained[1]["shut_down"] == 1,
         "{drained}"

@@ -233,6 +233,7 @@ impl Writer {
                     balance_interval_s: Some(2_000 + self.count % 1_000),
                     ..Settings::default()
                 }),
+                prune: false,
             };
             self.api.api.settings_set(request).await?;
         }

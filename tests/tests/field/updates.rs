@@ -1,7 +1,10 @@
 //! A request keeps what it does not mention, an empty value clears, and a side effect that loses data needs its own flag.
 
 use anyhow::{Context, ensure};
-use proto::admin::{CaShowRequest, Network, NetworkSetRequest, VmDiskSetRequest};
+use proto::admin::{
+    CaShowRequest, Network, NetworkSetRequest, NodeDrainRequest, Settings, SettingsGetRequest,
+    SettingsSetRequest, VmDiskSetRequest,
+};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tests::bad_input::change;
@@ -290,6 +293,10 @@ async fn a_reused_request_id_does_not_hide_a_new_password() -> anyhow::Result<()
         ("a", "user add ann --role viewer"),
         ("b", "user set ann"),
         ("c", &mail),
+        (
+            "d",
+            "vm create pc --no-start --memory 64 --firmware bios --disk vol-a:1MiB",
+        ),
     ] {
         let line = format!(
             "--request-id {id} {command} --password-file {}",
@@ -301,5 +308,71 @@ async fn a_reused_request_id_does_not_hide_a_new_password() -> anyhow::Result<()
         std::fs::write(&file, "the second password")?;
         cluster.refuses(&line, "E-REQUEST").await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_updates_lose_no_change() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::default()).await?;
+    let api = cluster.api().await?.api;
+    let set = async |settings: Settings| {
+        let request = SettingsSetRequest {
+            change: change(),
+            settings: Some(settings),
+            ..Default::default()
+        };
+        match api.clone().settings_set(request).await {
+            Err(status) if status.code() == tonic::Code::Aborted => Ok(false),
+            reply => reply.map(|_| true),
+        }
+    };
+    for value in 4..12 {
+        let (one, other) = tokio::try_join!(
+            set(Settings {
+                crashes_max: Some(value),
+                ..Default::default()
+            }),
+            set(Settings {
+                losses_max: Some(value),
+                ..Default::default()
+            }),
+        )?;
+        let reply = api.clone().settings_get(SettingsGetRequest {}).await?;
+        let stored = reply.into_inner().settings.unwrap_or_default();
+        let are_stored = [stored.crashes_max, stored.losses_max].map(|it| it == Some(value));
+        ensure!(
+            (one || other) && are_stored == [one, other],
+            "{one} {other} {stored:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fewer_cluster_backups_and_a_needed_voter_need_consent() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(Setup::nodes(2)).await?;
+    cluster
+        .refuses("--yes cluster set backups_kept=13", "--prune")
+        .await?;
+    cluster.does("cluster set backups_kept=13 --prune").await?;
+    cluster.does("cluster set backups_kept=14").await?;
+
+    let mut api = cluster.api().await?.api;
+    let drain = |allow_quorum_loss| NodeDrainRequest {
+        change: change(),
+        node: "n1".into(),
+        allow_quorum_loss,
+        ..Default::default()
+    };
+    let refused = api
+        .node_drain(drain(false))
+        .await
+        .err()
+        .context("the only voter was drained")?;
+    ensure!(
+        refused.message().contains("--allow-quorum-loss"),
+        "{refused}"
+    );
+    api.node_drain(drain(true)).await?;
     Ok(())
 }

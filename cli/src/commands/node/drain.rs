@@ -17,7 +17,7 @@ use super::drain_text::{
 };
 use super::storage_wait;
 use crate::client::{CliError, Connection, exit};
-use crate::commands::remote::moves::{self, MappingArgs};
+use crate::commands::remote::moves::{self, RemoteMoveArgs};
 use crate::output::{self, Format};
 use crate::{Context, span};
 
@@ -50,7 +50,7 @@ pub struct DrainArgs {
     )]
     remote: Option<String>,
     #[command(flatten)]
-    mapping: MappingArgs,
+    mapping: RemoteMoveArgs,
     /// Show the plan without running it.
     #[arg(long)]
     dry_run: bool,
@@ -77,6 +77,9 @@ pub(super) struct DrainOptions {
     /// Continue even if the storage that the node serves cannot spare it. Powering it off can then block guests' disks.
     #[arg(long)]
     pub(super) skip_storage_check: bool,
+    /// Continue even if the cluster would lose its quorum without the node.
+    #[arg(long)]
+    pub(super) allow_quorum_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -98,6 +101,7 @@ impl DrainOptions {
             dry_run: true,
             deadline_s: self.deadline.unwrap_or(0),
             shutdown_at_deadline: self.on_deadline == OnDeadline::Shutdown,
+            allow_quorum_loss: self.allow_quorum_loss,
         }
     }
 
@@ -154,6 +158,7 @@ pub async fn drain(c: &Context, mut args: DrainArgs) -> Result<ExitCode, CliErro
             remote,
             mapping: args.mapping.mapping(args.options.with_storage)?,
             dry_run: args.dry_run,
+            allow_quorum_loss: args.options.allow_quorum_loss,
         };
         return match moves::begin_drain(c, &mut connection, request).await? {
             Some(code) => Ok(code),

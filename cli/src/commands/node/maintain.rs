@@ -49,9 +49,6 @@ pub struct MaintainArgs {
     /// Take the next node without waiting for Ceph to recover from this one's absence.
     #[arg(long)]
     no_recovery_wait: bool,
-    /// Run the command even if the cluster loses its quorum without the node.
-    #[arg(long)]
-    allow_quorum_loss: bool,
     #[command(flatten)]
     drain: DrainOptions,
 }
@@ -246,8 +243,9 @@ impl Maintenance<'_> {
                 CliError::timed_out(message)
             });
         }
+        // Another voter may have failed since the server accepted the drain.
         let needs_vote = status.power_off != objection.map_or("", |it| it.problem.as_str());
-        if needs_vote && !self.args.allow_quorum_loss {
+        if needs_vote && !self.args.drain.allow_quorum_loss {
             return Err(CliError::Refused {
                 code: "E-CONSENT".into(),
                 message: format!("{}; --allow-quorum-loss accepts that", status.power_off),

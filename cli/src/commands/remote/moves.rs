@@ -56,6 +56,27 @@ impl MappingArgs {
             with_storage,
             volumes: map(&self.map_volume)?,
             networks: map(&self.map_network)?,
+            without_backups: false,
+        }))
+    }
+}
+
+/// The options of a move to another cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RemoteMoveArgs {
+    #[command(flatten)]
+    resources: MappingArgs,
+    /// Move a VM that has a backup schedule even if no schedule of the other cluster covers it.
+    #[arg(long, requires = "remote")]
+    without_backups: bool,
+}
+
+impl RemoteMoveArgs {
+    pub(crate) fn mapping(&self, with_storage: bool) -> Result<Option<RemoteMapping>, CliError> {
+        let mapping = self.resources.mapping(with_storage)?;
+        Ok(mapping.map(|mapping| RemoteMapping {
+            without_backups: self.without_backups,
+            ..mapping
         }))
     }
 }

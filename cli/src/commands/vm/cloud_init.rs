@@ -77,9 +77,12 @@ fn read_user_data(path: &Path) -> Result<String, CliError> {
 }
 
 impl CloudInitArgs {
+    fn has_password(&self) -> bool {
+        self.ask_password || self.password_file.is_some()
+    }
+
     fn changes_login(&self) -> bool {
-        let has_password = self.ask_password || self.password_file.is_some();
-        has_password || self.user.is_some() || !self.ssh_key.is_empty()
+        self.has_password() || self.user.is_some() || !self.ssh_key.is_empty()
     }
 
     pub(crate) fn are_given(&self) -> bool {
@@ -88,8 +91,17 @@ impl CloudInitArgs {
 
     /// Builds the cloud-init data. Without such options it returns `None`, and the VM gets no cloud-init disk.
     pub(crate) fn build(&self, nics: &[NicSpec]) -> Result<Option<CloudInit>, CliError> {
-        let built = || self.edit(&CloudInit::default(), nics);
-        self.are_given().then(built).transpose()
+        let Some(options) = self.for_clone()? else {
+            return Ok(None);
+        };
+        let mut generated = options.clone();
+        generate(&mut generated, nics).map_err(CliError::local)?;
+        // The server hashes a password, so that it can compare that of a repeated request.
+        Ok(Some(if self.has_password() {
+            options
+        } else {
+            generated
+        }))
     }
 
     /// Replaces the parts of `current` that the options name.
@@ -127,7 +139,7 @@ impl CloudInitArgs {
         if let Some(user) = &self.user {
             options.user.clone_from(user);
         }
-        if self.ask_password || self.password_file.is_some() {
+        if self.has_password() {
             let path = self.password_file.as_deref();
             let given = crate::password::read_new(path, "--password-file FILE")?;
             options.password = Some(password::check(&given).map_err(CliError::local)?.to_owned());

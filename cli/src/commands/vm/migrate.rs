@@ -9,7 +9,7 @@ use proto::admin::{HotGuest, Transport, VmMigrateRequest, VmState};
 use super::{create, find};
 use crate::client::{CliError, Connection};
 use crate::commands::migration;
-use crate::commands::remote::moves::{self, MappingArgs};
+use crate::commands::remote::moves::{self, RemoteMoveArgs};
 use crate::output::{self, Format};
 use crate::{Context, operations};
 
@@ -87,7 +87,7 @@ pub struct MigrateArgs {
     #[arg(long, value_name = "NAME", requires = "remote")]
     new_name: Option<String>,
     #[command(flatten)]
-    mapping: MappingArgs,
+    mapping: RemoteMoveArgs,
     /// Only check whether the VM can be migrated, and list every obstacle. Another cluster reports its first one.
     #[arg(long, alias = "check")]
     dry_run: bool,

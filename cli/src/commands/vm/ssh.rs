@@ -203,7 +203,10 @@ pub(super) fn access_warning(
     wants_no_nic: bool,
 ) -> Option<String> {
     let (pc, lacks_nic) = (pc(spec)?, spec.nics.is_empty());
-    let user_data = pc.cloud_init.as_ref().map_or("", |it| &it.user_data);
+    let has_keys = pc.cloud_init.as_ref().is_some_and(|it| {
+        let mut options = it.options.iter();
+        it.user_data.contains("ssh_authorized_keys") || options.any(|it| !it.ssh_keys.is_empty())
+    });
     let add_nic = format!("to add one: clusterctl vm set {name} --add-nic NETWORK");
     if lacks_nic && matches!(pc.network_boot(), "first" | "last") {
         Some(format!(
@@ -213,7 +216,7 @@ pub(super) fn access_warning(
         Some(format!(
             "{name} gets no SSH key or password, and a cloud image has none of its own; to add a key: clusterctl vm set {name} --ssh-key FILE"
         ))
-    } else if lacks_nic && !wants_no_nic && user_data.contains("ssh_authorized_keys") {
+    } else if lacks_nic && !wants_no_nic && has_keys {
         Some(format!(
             "{name} has no network interface, so SSH cannot reach it; {add_nic}"
         ))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{ActiveAlert, Reader, recorded};
 use crate::cluster::cpu_report;
 use crate::ids::Name;
+use crate::operations::coverage::vms_beside_their_backups;
 use crate::replicated::event::{Object, counted};
 use crate::replicated::rules::quorum;
 use crate::replicated::state::team_shares::Table;
@@ -293,6 +294,13 @@ fn of_hardware(state: &ClusterState) -> Vec<ActiveAlert> {
 /// The alerts for schedules that lack a VM, or cannot take a snapshot or remove expired backups.
 fn of_schedules(state: &ClusterState, reader: &dyn Reader) -> Vec<ActiveAlert> {
     let mut alerts = Vec::new();
+    let exposed = vms_beside_their_backups(state).into_iter();
+    if let Some((objects, vms, _)) = failures(exposed.map(|vm| (vm, "")), reader) {
+        let says = format!(
+            "the scheduled backups of {vms} are on the same volume as the disks, so its failure would destroy both; schedule backups to another volume"
+        );
+        alerts.push(ActiveAlert::new("backup-same-volume", &objects, says));
+    }
     for (name, schedule) in &state.operations.snapshot_schedules {
         if let Some((objects, vms, error)) = failures(schedule.failed(state), reader) {
             let says = format!("schedule {name} cannot take a snapshot of {vms}: {error}");

@@ -59,6 +59,11 @@ impl ClusterState {
         )
     }
 
+    /// Returns a digest of the fields that users control in the object of a command.
+    pub fn revision_of(&self, command: &Command) -> u64 {
+        self.describe(&Subject::of(LogIndex(0), command)).digest()
+    }
+
     /// Begins the record of an entry, if it gets one.
     pub(super) fn draft_record(&self, index: LogIndex, envelope: &Envelope) -> Option<Draft> {
         let command = &envelope.command;
@@ -178,6 +183,7 @@ impl ClusterState {
                     method: activity.method,
                     content: 0,
                     token: activity.token,
+                    expects: None,
                 },
                 object: activity.object,
                 target: activity.target,
@@ -211,6 +217,7 @@ impl Draft {
                 method: short(&asked.method),
                 content: asked.content,
                 token: String::new(),
+                expects: None,
             },
             request: short(&envelope.request.0),
             object: clip(object, SHORT_BYTES_MAX),

@@ -9,12 +9,15 @@ use crate::replicated::state::{ClusterState, Team, VlanSet, Vm};
 
 impl ClusterState {
     pub(super) fn adopt_safe_defaults(&mut self) {
+        // Below this level, 2 stands for an automatic number.
+        let channels = Some(self.settings.migration_channels).filter(|it| *it != 2);
         if !self.settings.restrict_teams {
             self.list_what_teams_use();
         }
         self.settings.restrict_teams = true;
         self.settings.storage_leases = true;
         self.scheduling.had_storage_leases = true;
+        self.settings.migration_channels = channels.unwrap_or(0);
         self.infer_token_creators();
         self.guarantee_trash();
     }
@@ -124,9 +127,6 @@ mod tests {
         world.done(Command::RaiseLevel { to: SAFE_DEFAULTS });
         assert_eq!(allowed(&world), [true, false, false, false]);
         assert_eq!(*world.vm(vm), before);
-        // As from a proposer that read the settings before the upgrade.
-        world.settings(|it| it.restrict_teams = false);
-        assert_eq!(allowed(&world), [true, false, false, false]);
         assert!(world.state.settings.storage_leases && world.state.scheduling.had_storage_leases);
     }
 }

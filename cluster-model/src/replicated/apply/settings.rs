@@ -16,20 +16,15 @@ const RULES_MAX: usize = 10_000;
 
 impl ClusterState {
     pub(super) fn set_settings(&mut self, entry: &mut Entry<'_>, settings: &Settings) -> Applied {
-        settings.validate().map_err(Rejection::BadSettings)?;
-        // The proposer may have read the settings before the upgrade was finalized.
+        settings
+            .validate_at(self.level)
+            .map_err(Rejection::BadSettings)?;
         if self.level >= crate::feature_levels::SAFE_DEFAULTS
             && settings.trash_retention_s == 0
             && self.settings.trash_retention_s > 0
         {
             return super::specs::bad("trash_retention_s", text!(TrashRequired));
         }
-        let stays_restricted =
-            self.level >= crate::feature_levels::SAFE_DEFAULTS && self.settings.restrict_teams;
-        let settings = &Settings {
-            restrict_teams: settings.restrict_teams || stays_restricted,
-            ..settings.clone()
-        };
         let backup_volume = &settings.backup_volume;
         let known = |volume: &Volume| volume.name.as_str() == backup_volume;
         if !backup_volume.is_empty() && !self.volumes.values().any(known) {

@@ -88,6 +88,7 @@ impl Vm {
             lost_host_is_off: false,
             preparation: Default::default(),
             wwpn_set: Default::default(),
+            copy_of: None,
             replica: None,
         }
     }

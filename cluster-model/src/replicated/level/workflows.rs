@@ -45,7 +45,7 @@ levels! {
         Use { volume, id } = BACKUP_KEYS,
         Remove { id } = BACKUP_KEYS,
     }
-    struct RestoreOptions = RESTORE_OPTIONS { replaces, key, skips_space_check = SAFE_DEFAULTS }
+    struct RestoreOptions = RESTORE_OPTIONS { replaces, key, skips_space_check = SAFE_DEFAULTS, copy_of = SAFE_DEFAULTS }
     enum SchedulingCommand {
         StartDrains { nodes, reason, with_storage, deadline } = SCHEDULER,
         SetLabels { node, set, remove } = SCHEDULER,

@@ -121,10 +121,11 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     migration_channels in Migration(4) {
         meaning: "The number of connections per migration.",
-        details: "The default grows with the link and the CPUs. \
-                  The `tcp` transport uses one, and `multichannel` and `rdma` \
-                  use at least four. `migrate --channels` overrides it.",
-        allowed: Allowed::Range(1, 16),
+        details: "0 selects 2 to 16 by link speed and CPUs, and at least four for `multichannel` and `rdma`. \
+                  The `tcp` transport uses one. `migrate --channels` overrides it.",
+        allowed: Allowed::Range(0, 16),
+        range_text: |_, most| text!(Range, least = 1, most),
+        zero: Some("Automatic"),
         title: "Connections",
         hint: "For each migration.",
     }
@@ -355,6 +356,7 @@ pub const SETTINGS: &[Setting] = settings! {
     }
     backups_kept in Backups(2) {
         meaning: "The number of cluster state backups that each node and `backup_volume` keep.",
+        details: "Lowering it needs `--prune`.",
         allowed: Allowed::Range(1, 1_000),
         title: "Backups to keep",
         hint: "On each node and on the volume.",

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{
     ADDRESSES_MAX, Allowed, MARGIN_MS_MIN, SETTINGS, Setting, Settings, SettingsError, proxies,
 };
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::Name;
 use crate::replicated::migration_networks::Networks;
 use crate::text::text;
@@ -39,6 +40,10 @@ const CHECK_ORDER: &[&str] = &[
 impl Settings {
     /// Checks every range, and the relations between the lease timeouts. Reports the first invalid setting.
     pub fn validate(&self) -> Result<(), SettingsError> {
+        self.validate_at(SAFE_DEFAULTS)
+    }
+
+    pub(crate) fn validate_at(&self, level: u32) -> Result<(), SettingsError> {
         let mut rows: Vec<&Setting> = SETTINGS.iter().collect();
         rows.sort_by_cached_key(|row| {
             CHECK_ORDER
@@ -47,7 +52,7 @@ impl Settings {
                 .count()
         });
         for row in rows {
-            if let Some(must) = self.unmet_requirement(row) {
+            if let Some(must) = self.unmet_requirement(row, level) {
                 let value = match (row.read)(self) {
                     Value::String(text) => text,
                     number => number.to_string(),
@@ -62,10 +67,11 @@ impl Settings {
         Ok(())
     }
 
-    fn unmet_requirement(&self, row: &Setting) -> Option<String> {
+    fn unmet_requirement(&self, row: &Setting, level: u32) -> Option<String> {
+        let needs_number = level < SAFE_DEFAULTS && row.name == "migration_channels";
         if let Allowed::Range(min, max) = row.allowed
             && let Some(value) = (row.read)(self).as_u64()
-            && !(min..=max).contains(&value)
+            && (!(min..=max).contains(&value) || (needs_number && value == 0))
         {
             return Some((row.range_text)(min, max));
         }

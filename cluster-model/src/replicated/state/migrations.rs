@@ -12,11 +12,11 @@ use super::disks::Disk;
 use super::nodes::NodeFacts;
 use super::remotes::{MoveKey, RemoteEnd};
 use super::vm_spec::Vm;
-use crate::feature_levels::USED_TRANSPORTS;
+use crate::feature_levels::{SAFE_DEFAULTS, USED_TRANSPORTS};
 use crate::ids::{LogIndex, MigrationId, NodeId, Token, VmId, VolumeId};
 use crate::replicated::event::AlertKind;
 use crate::replicated::migration_networks::Networks;
-use crate::replicated::settings::{HotGuest, Transport};
+use crate::replicated::settings::{HotGuest, Settings, Transport};
 use crate::replicated::state::migration_summary::MigrationSummary;
 
 /// Options of one migration.
@@ -60,11 +60,13 @@ impl MigrationOptions {
         };
         let or = |asked: u32, otherwise: u32| if asked == 0 { otherwise } else { asked };
         let downtime_max_ms = vm.spec.downtime_max_ms.unwrap_or(settings.downtime_max_ms);
+        let channels = match settings.migration_channels {
+            0 => transport.channels(Settings::default().migration_channels),
+            stated if state.level >= SAFE_DEFAULTS && transport != Transport::Tcp => stated,
+            usual => transport.channels(usual),
+        };
         MigrationOptions {
-            channels: or(
-                self.channels,
-                transport.channels(settings.migration_channels),
-            ),
+            channels: or(self.channels, channels),
             bandwidth_max_bytes_s: self.bandwidth_max_bytes_s,
             downtime_max_ms: or(self.downtime_max_ms, downtime_max_ms),
             hot_guest: self

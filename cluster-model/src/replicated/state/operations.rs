@@ -65,6 +65,15 @@ impl ClusterState {
         self.operations.records.values().filter_map(|it| it.test_vm)
     }
 
+    /// Whether a VM is still an isolated copy beside its original. Only the schedules that name it cover it, because
+    /// its backups would fill their volume and never expire after its deletion.
+    pub(crate) fn is_isolated_copy(&self, vm: &Vm) -> bool {
+        vm.copy_of
+            .is_some_and(|original| self.vms.contains_key(&original))
+            && vm.spec.nics.iter().all(|nic| nic.link_down)
+            && vm.spec.tags.iter().all(|tag| self.is_team_tag(tag))
+    }
+
     /// The operation that is writing this file.
     pub fn operation_at(&self, volume: VolumeId, path: &str) -> Option<OperationId> {
         let is_it = |file: &TargetFile| file.volume == volume && file.path == path;

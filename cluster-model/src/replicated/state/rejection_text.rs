@@ -78,6 +78,7 @@ impl Rejection {
             | Rejection::Remote { .. }
             | Rejection::RemoteBusy { .. }
             | Rejection::Quota { .. }
+            | Rejection::ChangedMeanwhile
             | Rejection::TooNew { .. }
             | Rejection::Trust(_)
             | Rejection::RequestTaken { .. }

@@ -121,6 +121,11 @@ impl ClusterState {
         Some(text!(LockedLeaving, cluster, migration = migration.id))
     }
 
+    pub fn has_backup_schedule(&self, vm: &Vm) -> bool {
+        let mut schedules = self.operations.schedules.values();
+        schedules.any(|it| it.selects(vm))
+    }
+
     /// The names of the rules and of the backup schedules that apply to a VM.
     pub(crate) fn policies_of(&self, vm: &Vm) -> (Vec<&Name>, Vec<&Name>) {
         let (id, tags) = (self.member_id(vm), &vm.spec.tags);

@@ -486,6 +486,9 @@ pub struct Vm {
     /// The port names that its Fibre Channel adapters use on its owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wwpn_set: super::WwpnSet,
+    /// The VM beside which it was restored as an isolated copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<VmId>,
     /// Set if the VM has a replica in another cluster, or is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<Box<super::replicas::Replica>>,

@@ -89,6 +89,7 @@ messages! {
         "{node} does not support level {level}: its clusterd is too old or has not registered yet; upgrade it first"
     RequestTaken(request)
         "the request id `{request}` was already used for a different request; try again with a new id"
+    ChangedMeanwhile "another change of the same object came first, so this one was not made; repeat it"
     LimitExceeded(max, what) "limit of {max} exceeded: {what}"
     RemoteRefused(problem) "{problem}"
     QuotaRefused(problem) "{problem}"

@@ -17,7 +17,7 @@ import { Card, Page, Properties, Stat } from "../ui/layout";
 import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { toast } from "../ui/toast";
-import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves } from "./remotes/moves";
+import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves, WITHOUT_BACKUPS } from "./remotes/moves";
 
 type Move = Schema<"BalanceMove">;
 
@@ -150,6 +150,7 @@ function AcrossDialog({ remotes }: { remotes: string[] }) {
         )}
       </Loaded>
       <Advanced>
+        <CheckField label={WITHOUT_BACKUPS} {...field("without_backups")} />
         <MappingFields volumes={field("volumes")} networks={field("networks")} />
       </Advanced>
     </FormDialog>

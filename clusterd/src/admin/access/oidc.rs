@@ -137,7 +137,7 @@ impl AccountsService {
     ) -> Result<SignInSettings, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let state = self.admin.confirmed_state().await?;
+        let state = self.admin.state_for_update(&change).await?;
         if self.admin.answered(&change)?.is_some() {
             let stored = (state.sign_in.oidc.as_ref()).and_then(|it| it.client_secret.as_ref());
             let entered = request.client_secret.as_deref().map(str::trim);

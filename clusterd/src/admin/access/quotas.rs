@@ -49,7 +49,10 @@ impl QuotasService {
     ) -> Result<Done, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, tag) = (self.admin.confirmed_state().await?, name(&request.tag)?);
+        let (state, tag) = (
+            self.admin.state_for_update(&change).await?,
+            name(&request.tag)?,
+        );
         let stored = state.quotas.get(&tag).map(view);
         let quota = request
             .quota

@@ -36,7 +36,7 @@ impl AdminService {
         let rule = if request.remove {
             None
         } else {
-            let state = self.confirmed_state().await?;
+            let state = self.state_for_update(&change).await?;
             let written = update.apply(written, stored(&state, &name))?;
             Some(parse(principal, &state, &written)?)
         };

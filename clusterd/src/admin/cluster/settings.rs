@@ -9,6 +9,7 @@ use proto::admin::{SettingsGetRequest, SettingsReply, SettingsSetRequest};
 use serde_json::Value;
 use tonic::Status;
 
+use crate::admin::consent;
 use crate::admin::error::invalid;
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, parse_change};
@@ -31,12 +32,15 @@ impl AdminService {
         let asked_for = request
             .settings
             .ok_or_else(|| invalid("no setting was specified"))?;
-        let state = self.cluster_state()?;
+        let state = self.state_for_update(&change).await?;
         if let Some(retention_s) = asked_for.trash_retention_s {
             let checked = cluster_model::storage::trash::check_retention(&state, retention_s);
             checked.map_err(|error| invalid(error.to_string()))?;
         }
         let mut settings = with(&state.settings, &asked_for)?;
+        if !request.prune && self.answered(&change)?.is_none() {
+            consent::keep_cluster_backups(&state.settings, &settings)?;
+        }
         // Lets tests reach the state of an upgraded cluster that is not finalized yet.
         settings.storage_leases &= failpoint::reach("settings.storage_leases").await.is_ok();
         check_baselines(&state, &settings).map_err(|error| invalid(error.to_string()))?;

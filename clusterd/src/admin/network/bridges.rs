@@ -48,45 +48,59 @@ impl AdminService {
         self.bridge_warnings(state, node, required).await
     }
 
-    /// Refuses to move a running VM's NICs to a bridge or VLAN that its node cannot provide. The definition would
-    /// otherwise name a network that the guest is not on. If the node does not answer, its monitor reports the failure.
-    pub(in crate::admin) async fn check_nic_moves(
+    /// Refuses to give a running VM's NICs a bridge, VLAN or MTU that its node cannot provide. The definition would
+    /// otherwise name a network that the guest is not on.
+    pub(in crate::admin) async fn check_nic_changes(
         &self,
         state: &ClusterState,
         node: NodeId,
-        (before, after): (&[NicSpec], &[NicSpec]),
+        before: &[NicSpec],
+        after: &[NicSpec],
     ) -> Result<(), Status> {
-        let mut ports = Vec::new();
+        let (mut changed, mut names) = (Vec::new(), Vec::new());
         for nic in after {
             let port = bridges::port(state, nic, node);
-            let stays =
-                |old: &NicSpec| old.mac == nic.mac && bridges::port(state, old, node) == port;
+            let stays = |old: &NicSpec| {
+                (&old.mac, old.mtu) == (&nic.mac, nic.mtu)
+                    && bridges::port(state, old, node) == port
+            };
             if !before.iter().any(stays) {
-                ports.push(port);
+                changed.push((nic, port.1.is_some()));
+                names.push(port.0.to_owned());
             }
         }
-        let required = bridges::required(ports);
-        if required.is_empty() {
+        if changed.is_empty() {
             return Ok(());
         }
-        let names = required.keys().cloned().collect();
-        let described = self.describe_bridges(node, names).await.unwrap_or_default();
-        for (bridge, needs_vlans) in described.iter().zip(required.values()) {
-            let (host, name) = (state.node_label(node), &bridge.name);
-            let message = if !bridge.exists {
+        let host = state.node_label(node);
+        let refuse = |message: String| Err(status(Code::FailedPrecondition, "E-BRIDGE", message));
+        let Some(described) = self.describe_bridges(node, names).await else {
+            return refuse(format!(
+                "{host}, which runs the VM, does not answer, so its bridges cannot be checked; try again, or stop the VM first"
+            ));
+        };
+        for (bridge, (nic, needs_vlans)) in described.iter().zip(changed) {
+            let (name, is_nat) = (&bridge.name, proto::nat::socket(&bridge.name).is_some());
+            // A node of release 0.3.0 reports an MTU of 0.
+            let lacking_mtu = (nic.mtu).filter(|mtu| (1..u32::from(*mtu)).contains(&bridge.mtu));
+            return refuse(if !bridge.exists {
                 format!(
                     "there is no bridge {name} on {host}, which runs the VM; create it, or migrate the VM first"
                 )
+            } else if let Some(mtu) = lacking_mtu {
+                format!(
+                    "the NIC needs MTU {mtu}, but {} has MTU {} on {host}; raise the bridge's MTU, or lower the NIC's",
+                    nic.bridge, bridge.mtu
+                )
             } else if !needs_vlans || bridge.vlan_filtering {
                 continue;
-            } else if proto::nat::socket(name).is_some() {
+            } else if is_nat {
                 "the NAT network has no VLANs".to_owned()
             } else {
                 format!(
                     "the bridge {name} on {host} does not filter VLANs; run there: ip link set {name} type bridge vlan_filtering 1"
                 )
-            };
-            return Err(status(Code::FailedPrecondition, "E-BRIDGE", message));
+            });
         }
         Ok(())
     }
@@ -150,10 +164,11 @@ impl AdminService {
             .collect()
     }
 
+    /// Returns `None` if the node does not answer, and an empty list if it cannot describe its bridges.
     async fn describe_bridges(&self, node: NodeId, names: Vec<String>) -> Option<Vec<BridgeFacts>> {
         let handle = self.backend.node().ok()?;
         if handle.member()?.me.node == node {
-            return bridges::describe(handle.config(), &names).await.ok();
+            return Some((bridges::describe(handle.config(), &names).await).unwrap_or_default());
         }
         let mut peer = PeerClient::new(handle.node_channel(node).ok()?);
         let reply = tokio::time::timeout(

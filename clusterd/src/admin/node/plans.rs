@@ -11,6 +11,7 @@ use proto::plans;
 use tonic::Status;
 
 use super::storage;
+use crate::admin::consent;
 use crate::admin::error::{invalid, rejected};
 use crate::admin::principal::Principal;
 use crate::admin::service::{AdminService, node_named, parse_change};
@@ -34,6 +35,11 @@ impl AdminService {
             return Err(invalid(
                 "shutting VMs down at the deadline needs a deadline",
             ));
+        }
+        // The host of a shutdown hook stops in any case.
+        let is_allowed = request.allow_quorum_loss || request.dry_run || principal.is_host_hook;
+        if !is_allowed && self.answered(&change)?.is_none() {
+            consent::keep_quorum(&state, &nodes, &observed.silent)?;
         }
         let deadline = Some(DrainDeadline {
             after_s: request.deadline_s,

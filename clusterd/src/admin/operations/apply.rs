@@ -230,6 +230,9 @@ impl OperationsService {
             ..VmApplyReply::default()
         };
         if !request.dry_run && self.admin.answered(&change)?.is_some() {
+            let written = vm::passwords::cloud_init_of(request.spec.as_ref());
+            self.admin
+                .check_repeated_password(&change, name.as_str(), written)?;
             reply.after.clone_from(&reply.before);
             reply.operation = self.started_before(&change)?;
             return Ok(reply);

@@ -102,6 +102,9 @@ impl OperationsService {
     ) -> Result<OperationView, Status> {
         let change = parse_change(principal, request.change)?;
         if let Some(operation) = self.started_before(&change)? {
+            let written = request.cloud_init.as_ref();
+            self.admin
+                .check_repeated_password(&change, &request.name, written)?;
             return Ok(operation);
         }
         let state = self.admin.cluster_state()?;
@@ -152,6 +155,9 @@ impl OperationsService {
     ) -> Result<OperationView, Status> {
         let change = parse_change(principal, request.change)?;
         if let Some(operation) = self.started_before(&change)? {
+            let written = crate::admin::vm::passwords::cloud_init_of(request.spec.as_ref());
+            self.admin
+                .check_repeated_password(&change, &request.name, written)?;
             return Ok(operation);
         }
         let (state, name) = (self.admin.cluster_state()?, name(&request.name)?);

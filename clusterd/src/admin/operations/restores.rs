@@ -64,8 +64,15 @@ impl OperationsService {
             let _ = teams::confine_copy(&state, principal.who(), &mut spec);
             (spec, warnings)
         } else {
-            self.new_spec(principal, &state, &manifest, &name, request.connect)
-                .await?
+            self.new_spec(
+                principal,
+                &state,
+                &manifest,
+                &name,
+                request.connect,
+                &mut options,
+            )
+            .await?
         };
         let target = self
             .admin
@@ -112,6 +119,7 @@ impl OperationsService {
         manifest: &Manifest,
         name: &Name,
         connect: bool,
+        options: &mut RestoreOptions,
     ) -> Result<(VmSpec, Vec<String>), Status> {
         let (mut spec, mut warnings) = restored_spec(principal, state, manifest, name)?;
         let holder = self.holder_of_identity(state, &spec, name).await;
@@ -131,8 +139,14 @@ impl OperationsService {
             spec.tags = vm.spec.tags.iter().map(Name::to_string).collect();
         }
         // A VM with the original's name may have replaced it under a new identity.
-        let has_successor = Name::new(&manifest.vm).is_ok_and(|it| state.vm_named(&it).is_some());
-        if !connect && (holder.is_some() || has_successor) {
+        let successor = Name::new(&manifest.vm)
+            .ok()
+            .and_then(|it| state.vm_named(&it));
+        if !connect && (holder.is_some() || successor.is_some()) {
+            let original = current_vm(state, manifest).or(successor);
+            options.copy_of = original
+                .filter(|_| state.level >= cluster_model::replicated::level::SAFE_DEFAULTS)
+                .map(|vm| vm.id);
             warnings.extend(isolate(state, name, &mut spec));
         }
         warnings.extend(teams::confine_copy(state, principal.who(), &mut spec));

@@ -111,10 +111,8 @@ impl OperationsService {
         request: ScheduleSetRequest,
     ) -> Result<Done, Status> {
         let update = Update::of(request.change.as_ref());
-        let (change, state) = (
-            parse_change(principal, request.change)?,
-            self.admin.confirmed_state().await?,
-        );
+        let change = parse_change(principal, request.change)?;
+        let state = self.admin.state_for_update(&change).await?;
         let name = name(&request.name)?;
         let is_unknown = request.spec.is_none() && !state.operations.schedules.contains_key(&name);
         if is_unknown && self.admin.answered(&change)?.is_none() {

@@ -90,7 +90,10 @@ impl TemplatesService {
     ) -> Result<Done, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
+        let (state, name) = (
+            self.admin.state_for_update(&change).await?,
+            name(&request.name)?,
+        );
         let exists = state.operations.snapshot_schedules.contains_key(&name);
         if request.spec.is_none() && !exists && self.admin.answered(&change)?.is_none() {
             let message = format!("there is no snapshot schedule {name}");

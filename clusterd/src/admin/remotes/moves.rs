@@ -19,12 +19,12 @@ use proto::admin::{
 use tonic::Status;
 
 use super::{RemotesService, peer_named, refused};
-use crate::admin::Principal;
 use crate::admin::error::{invalid, not_found};
 use crate::admin::service::{
     migration_named, name, node_named, parse_change, vm_named, volume_named,
 };
 use crate::admin::vm::spec;
+use crate::admin::{Principal, consent};
 use crate::remote::client;
 
 /// The VMs of a drain that are checked at a time.
@@ -93,10 +93,14 @@ impl RemotesService {
             stopped: vm.ownership.owner.is_none(),
             memory_mib: vm.spec.memory_mib,
             warnings: state.departure_warnings(vm, options),
+            ends_backups: !vm.disks.is_empty() && state.has_backup_schedule(vm),
             ..RemoteMove::default()
         };
         if let Err(problem) = self.check(state, vm, (target, options), &mut plan).await {
             plan.problem = problem.to_string();
+        } else if plan.ends_backups {
+            let warning = format!("no schedule of {} is known to back it up", plan.remote);
+            plan.warnings.push(warning);
         }
         plan
     }
@@ -150,6 +154,7 @@ impl RemotesService {
             Response::Placement(placement) => {
                 plan.node = placement.node.to_string();
                 plan.copied_bytes = placement.copied_bytes;
+                plan.ends_backups &= !placement.has_backup_schedule;
                 plan.mappings = placement.mappings;
                 plan.warnings.extend(placement.warnings);
                 Ok(())
@@ -176,6 +181,7 @@ impl RemotesService {
         self.admin.await_snapshot_deletions(id).await;
         let state = self.admin.cluster_state()?;
         let vm = vm_named(principal, &state, &asked_for.name)?;
+        let without_backups = (request.mapping.as_ref()).is_some_and(|it| it.without_backups);
         let mut target = target(&state, &request.remote, request.mapping)?;
         target.node = optional_name(&asked_for.to)?;
         target.name = optional_name(&request.new_name)?;
@@ -202,6 +208,9 @@ impl RemotesService {
         if !plan.problem.is_empty() {
             return Err(refused(&plan.problem));
         }
+        if !without_backups {
+            consent::keep_backups(plan)?;
+        }
         let export = RemoteCommand::Export {
             vm: vm.id,
             target,
@@ -223,6 +232,7 @@ impl RemotesService {
         let change = parse_change(principal, request.change)?;
         let state = self.admin.cluster_state()?;
         let node = node_named(&state, &request.node)?.id;
+        let without_backups = (request.mapping.as_ref()).is_some_and(|it| it.without_backups);
         let target = target(&state, &request.remote, request.mapping)?;
         self.status_of(&state, &target.cluster)
             .await
@@ -232,10 +242,19 @@ impl RemotesService {
             .leaving_with(node)
             .map(|vm| self.plan(&state, vm, &target, &options))
             .collect();
-        let moves = futures::stream::iter(checks)
+        let moves: Vec<RemoteMove> = futures::stream::iter(checks)
             .buffered(CHECKS_MAX)
             .collect()
             .await;
+        if !request.dry_run && self.admin.answered(&change)?.is_none() {
+            if !request.allow_quorum_loss {
+                let suspect = self.admin.backend.soft_of(&[]).await.suspect_nodes();
+                consent::keep_quorum(&state, &BTreeSet::from([node]), &suspect)?;
+            }
+            if !without_backups {
+                moves.iter().try_for_each(consent::keep_backups)?;
+            }
+        }
         if !request.dry_run {
             let reason = change.reason.clone();
             let drain = RemoteCommand::Drain {
@@ -290,6 +309,7 @@ impl RemotesService {
                 "name at least one remote; see: clusterctl remote list",
             ));
         }
+        let without_backups = (request.mapping.as_ref()).is_some_and(|it| it.without_backups);
         let mut balancer = Balancer::new(&state, protocol::own_load(&state), loads);
         let shares = |it: &Balancer| -> Vec<u64> {
             [it.own]
@@ -306,6 +326,12 @@ impl RemotesService {
             };
             let (vm, target) = (&state.vms[&candidate.vm], &targets[candidate.peer]);
             let mut plan = self.plan(&state, vm, target, &options).await;
+            if plan.problem.is_empty()
+                && !without_backups
+                && let Err(refusal) = consent::keep_backups(&plan)
+            {
+                refusal.message().clone_into(&mut plan.problem);
+            }
             if plan.problem.is_empty() {
                 balancer.accept(candidate);
                 let export = RemoteCommand::Export {

@@ -80,7 +80,10 @@ impl RemotesService {
     ) -> Result<RemoteAddReply, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
+        let (state, name) = (
+            self.admin.state_for_update(&change).await?,
+            name(&request.name)?,
+        );
         let allowance = updated_allowance(&state, &name, &update, request.allowance)?;
         let own = protocol::own_identity(&state).ok_or(BackendError::NoCluster)?;
         let mut reply = RemoteAddReply {
@@ -160,7 +163,10 @@ impl RemotesService {
     ) -> Result<Done, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, name) = (self.admin.confirmed_state().await?, name(&request.name)?);
+        let (state, name) = (
+            self.admin.state_for_update(&change).await?,
+            name(&request.name)?,
+        );
         let allowance = updated_allowance(&state, &name, &update, request.allowance)?;
         let command = RemoteCommand::Allow { name, allowance };
         let (index, _) = self.admin.propose(&change, command.into()).await?;

@@ -6,17 +6,21 @@ use cluster_model::{Call, ClusterState};
 use proto::confirm::{ASKS, PROBE, STALE_OK};
 use tonic::{Code, Request, Status};
 
-use super::AdminService;
+use super::{AdminService, ChangeRequest};
 use crate::admin::error::status;
 use crate::admin::principal::Principal;
 use crate::net::{Caller, Credential};
 
 impl AdminService {
-    /// Returns the state with every completed change. An update that is based on an older one would undo them.
-    pub(in crate::admin) async fn confirmed_state(&self) -> Result<Arc<ClusterState>, Status> {
+    /// Returns the state with every completed change. The log refuses the request if its object changes afterwards.
+    pub(in crate::admin) async fn state_for_update(
+        &self,
+        change: &ChangeRequest<'_>,
+    ) -> Result<Arc<ClusterState>, Status> {
         self.cluster_state()?;
         self.backend.confirm().await?;
-        self.cluster_state()
+        let state = self.cluster_state()?;
+        Ok(change.based_on.get_or_init(|| state).clone())
     }
 
     /// Confirms a read. Without a quorum it fails, unless the caller accepts a marked reply: then it returns the time

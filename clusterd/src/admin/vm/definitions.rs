@@ -29,6 +29,8 @@ impl AdminService {
         let rename = Some(request.rename.as_str()).filter(|name| !name.is_empty());
         if self.answered(&asked)?.is_some() {
             let vm = vm_named(principal, &state, rename.unwrap_or(&request.name))?;
+            let written = super::passwords::cloud_init_of(request.spec.as_ref());
+            self.check_repeated_password(&asked, vm.name.as_str(), written)?;
             return self.vm_reply(vm.id).await;
         }
         let vm = vm_named(principal, &state, &request.name)?;

@@ -2,7 +2,7 @@
 //! to a VM's monitor.
 
 use cluster_model::replicated::state::{DiskLimits, NetworkBoot, VlanSet};
-use cluster_model::{ClusterState, DiskSpec, LogIndex, Vm, VmSpec};
+use cluster_model::{ClusterState, DiskSpec, LogIndex, NicSpec, NodeId, Vm, VmSpec};
 use proto::admin as wire;
 use tonic::Status;
 
@@ -49,6 +49,22 @@ pub(super) fn describe_network_boot(place: NetworkBoot) -> Option<String> {
     }
 }
 
+/// Has the NICs replugged that move to or from the NAT network, which a tap cannot do.
+fn replug_across_nat(
+    state: &ClusterState,
+    node: NodeId,
+    before: &[NicSpec],
+    after: &mut [NicSpec],
+) {
+    let is_nat = |nic: &NicSpec| state.port_of(nic, node).0 == proto::nat::BRIDGE;
+    for nic in after {
+        let old = before
+            .iter()
+            .find(|old| old.mac.eq_ignore_ascii_case(&nic.mac));
+        nic.replug |= old.is_some_and(|old| is_nat(old) != is_nat(nic));
+    }
+}
+
 impl AdminService {
     /// Has changed NICs replugged unless the VM's monitor is known to change them in place, and refuses the options
     /// that an old monitor would ignore.
@@ -66,13 +82,16 @@ impl AdminService {
         ) else {
             return Ok(());
         };
+        // A NIC that is removed and added again must not be lost in between, so pending changes count too.
+        let (before, wanted) = (vm.wanted().spec.nics, after.wanted().spec.nics);
+        self.check_nic_changes(state, owner, &before, &wanted)
+            .await?;
         let has_limits = (after.reserved_disks()).any(|disk| !disk.limits.is_unlimited());
         let changes_in_place = after.spec.nics != vm.spec.nics;
         if !has_limits && !changes_in_place {
             return Ok(());
         }
-        self.check_nic_moves(state, owner, (&vm.spec.nics, &after.spec.nics))
-            .await?;
+        replug_across_nat(state, owner, &vm.spec.nics, &mut spec.nics);
         let soft = self.backend.soft_of(&[vm.id]).await;
         let is_current = soft.monitor(owner, vm.id).map(|it| it.taps.is_some());
         let has_new_options = has_limits
@@ -93,5 +112,31 @@ impl AdminService {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_move_to_or_from_nat_replugs_a_nic() {
+        let on = |bridge: &str| {
+            [NicSpec {
+                bridge: bridge.into(),
+                mac: "52:54:00:00:00:01".into(),
+                ..NicSpec::default()
+            }]
+        };
+        let nat = proto::nat::BRIDGE;
+        for (from, to, expected) in [
+            (nat, "br0", true),
+            ("br0", nat, true),
+            ("br0", "br1", false),
+        ] {
+            let mut after = on(to);
+            replug_across_nat(&ClusterState::default(), NodeId(1), &on(from), &mut after);
+            assert_eq!(after[0].replug, expected, "{from} to {to}");
+        }
     }
 }

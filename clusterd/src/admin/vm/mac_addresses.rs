@@ -18,7 +18,7 @@ pub(in crate::admin) fn assign(state: &ClusterState, spec: &mut VmSpec) {
     assign_unused(is_used, spec, rand::random);
 }
 
-/// The request without the addresses and the salted password hash that its client generated, which differ each time that it is repeated.
+/// The request without the addresses that its client generated, which differ each time that it is repeated.
 pub(in crate::admin) fn without_generated(request: &VmCreateRequest) -> VmCreateRequest {
     let mut request = request.clone();
     if let Some(spec) = &mut request.spec {
@@ -29,13 +29,6 @@ pub(in crate::admin) fn without_generated(request: &VmCreateRequest) -> VmCreate
             {
                 cloud_init.network_config = cloud_init.network_config.replace(&mac, "");
             }
-        }
-        if let Some(Boot::Disk(boot)) = &mut spec.boot
-            && let Some(cloud_init) = &mut boot.cloud_init
-            && let Some(options) = proto::cloud_init::options_of(cloud_init, &[]).options
-            && let Some(hash) = options.password
-        {
-            cloud_init.user_data = cloud_init.user_data.replace(&hash, "");
         }
     }
     request
@@ -93,34 +86,5 @@ mod tests {
             || [0, 0, next.next().unwrap()],
         );
         assert_eq!(asked, spec(mac(3), mac(4)));
-    }
-
-    #[test]
-    fn the_salt_of_a_password_does_not_distinguish_requests() {
-        let request = |user: &str, salt: &str| {
-            let options = proto::admin::CloudInitOptions {
-                user: user.into(),
-                password: Some(format!("$6${salt}$digest")),
-                ..Default::default()
-            };
-            let mut cloud_init = proto::admin::CloudInit {
-                options: Some(options),
-                ..Default::default()
-            };
-            proto::cloud_init::generate(&mut cloud_init, &[]).unwrap();
-            let boot = Some(Boot::Disk(proto::admin::DiskBoot {
-                cloud_init: Some(cloud_init),
-                ..Default::default()
-            }));
-            without_generated(&VmCreateRequest {
-                spec: Some(VmSpec {
-                    boot,
-                    ..Default::default()
-                }),
-                ..Default::default()
-            })
-        };
-        assert_eq!(request("ann", "1a2b"), request("ann", "3c4d"));
-        assert_ne!(request("ann", "1a2b"), request("bob", "1a2b"));
     }
 }

@@ -147,6 +147,8 @@ class DrainTask:
         }
         if request["shutdown_at_deadline"] and not request["deadline_s"]:
             raise BatonError("`on_deadline: shutdown` requires `deadline`")
+        if not options["require_safe_power_off"]:
+            request["allow_quorum_loss"] = True
         plan = self.task.client.change("POST", self.drain_path, {**request, "dry_run": True})
         self.task.result["moves"] = plan["moves"]
         if plan["cannot_move"] and not request["shutdown_at_deadline"]:

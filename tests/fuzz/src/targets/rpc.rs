@@ -223,6 +223,7 @@ fn seeds() -> Vec<Vec<u8>> {
             lost_ms: Some(2_800),
             ..Default::default()
         }),
+        prune: false,
     };
     let drain = admin::NodeDrainRequest {
         change: change("5"),

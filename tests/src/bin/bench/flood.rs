@@ -39,6 +39,7 @@ pub async fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()>
             heartbeat_ms: Some(HEARTBEAT_MS),
             ..Settings::default()
         }),
+        prune: false,
     };
     cluster.api().await?.api.settings_set(request).await?;
     let (mut quiet, mut flooded) = (Work::default(), Work::default());
@@ -108,6 +109,7 @@ impl Work {
                     downtime_max_ms: Some(downtime_ms),
                     ..Settings::default()
                 }),
+                prune: false,
             };
             let begun = Instant::now();
             api.api.settings_set(request).await?;

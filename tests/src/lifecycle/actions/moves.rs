@@ -269,8 +269,9 @@ impl World {
             })
         })?;
         let remote = self.remote_name();
-        let line =
-            format!("migrate {vm} --to-cluster {remote} --with-storage --new-name {new_name}");
+        let line = format!(
+            "migrate {vm} --to-cluster {remote} --with-storage --without-backups --new-name {new_name}"
+        );
         let volumes = self.vm(&vm).volumes.iter();
         Ok(Move {
             new_volumes: volumes

@@ -265,10 +265,11 @@ fn failed_hotplug_stays_pending() -> anyhow::Result<()> {
         cluster.shell(VM, &format!("echo 0 >{slot}/power")).await?;
         holds(&cluster, "/dev/vdc", "second").await?;
 
-        let output = cluster.does("vm set pc --add-nic prod,mtu=9000").await?;
+        cluster
+            .refuses("vm set pc --add-nic prod,mtu=9000", "MTU")
+            .await?;
         let vm = cluster.vm(VM).await?;
-        ensure!(output.contains("next start"), "{output}");
-        ensure!(vm.hotplug_failure.contains("MTU"), "{vm:?}");
+        ensure!(vm.next.is_none(), "{vm:?}");
         ensure!(vm.spec.is_some_and(|spec| spec.nics.is_empty()) && lab::taps()?.is_empty());
         migrate(&cluster).await
     })

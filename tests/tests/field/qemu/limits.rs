@@ -65,6 +65,7 @@ fn limits_and_networks_change_live_and_migrate() -> anyhow::Result<()> {
         for (options, words) in [
             ("--edit-nic 0,network=typo", "no bridge"),
             ("--edit-nic 0,vlan=30", "vlan_filtering 1"),
+            ("--edit-nic 0,mtu=9000", "needs MTU 9000"),
             ("--disk-limit 1,iops=50,read-iops=50", "either a total"),
             ("--disk-limit 1,rate=50", "bytes_s"),
             ("--edit-nic 0,network=missing", "no bridge"),

@@ -67,12 +67,13 @@ pub(super) const CODES: &[ErrorCode] = &[
     },
     ErrorCode {
         name: "E-CONSENT",
-        meaning: "The request would delete data, detach a disk or risk the quorum as a side effect, and was refused.",
+        meaning: "The request would delete data, detach a disk, end backups or risk the quorum as a side effect, and was refused.",
         causes: &[
             "A list of disks omits one of the VM's.",
             "A retention is lower than before.",
             "A volume's new address lacks images or unused files.",
-            "The cluster would lose its quorum without a node that is being maintained.",
+            "The cluster would lose its quorum without a node that is to be drained.",
+            "A VM with a backup schedule would move to a cluster that has none for it.",
         ],
         next_steps: &[
             "If that is intended, add the flag that the message names. `--yes` does not replace it.",
@@ -205,6 +206,7 @@ pub(super) const CODES: &[ErrorCode] = &[
         causes: &[
             "Another command, a migration or a failover changed the VM, a node restarted, or the CA was rotated \
              concurrently.",
+            "Two requests updated the settings, or the same network, rule, schedule or other object, at once.",
             "A session for browsing a backup has ended.",
         ],
         next_steps: &["Check the current state, and repeat the command."],

@@ -1,5 +1,6 @@
 //! Starts the operations of a migration.
 
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{MigrationId, Token};
 use crate::node::agent::{FlowObservation, MonitorPhase, MonitorView, Side};
 use crate::node::flow::{Flow, FlowContext, OpStart, Step, WaitReason};
@@ -88,8 +89,13 @@ pub(super) fn cancel_send(migration: MigrationId, seen: &FlowContext) -> OpStart
 /// grows to what the links and CPUs of both nodes can use. Of a move between clusters, only the source is known.
 fn options_for_link(state: &ClusterState, vm: &Vm, migration: &Migration) -> MigrationOptions {
     let mut options = migration.options.in_force(vm, state);
+    let automatic = if state.level >= SAFE_DEFAULTS {
+        0
+    } else {
+        Settings::default().migration_channels
+    };
     let is_fixed = migration.options.channels != 0
-        || state.settings.migration_channels != Settings::default().migration_channels
+        || state.settings.migration_channels != automatic
         || options.transport == Some(Transport::Tcp);
     if !is_fixed {
         let usable = [migration.from, migration.to].into_iter().filter_map(|id| {
@@ -113,6 +119,22 @@ mod tests {
     use crate::testing::World;
 
     #[test]
+    fn finalizing_keeps_the_number_of_channels_automatic_or_fixed() {
+        for (before, after) in [(2, 0), (3, 3)] {
+            let mut world = World::new(1, 1_024);
+            world.state.level = SAFE_DEFAULTS - 1;
+            world.settings(|it| it.migration_channels = before);
+            let settings = Settings {
+                migration_channels: 0,
+                ..Settings::default()
+            };
+            world.refused(crate::Command::SetSettings { settings });
+            world.done(crate::Command::RaiseLevel { to: SAFE_DEFAULTS });
+            assert_eq!(world.state.settings.migration_channels, after);
+        }
+    }
+
+    #[test]
     fn default_channels_follow_links_and_cpus() {
         let mut world = World::new(2, 1_024);
         let vm = world.running("a", 64, NodeId(1));
@@ -120,15 +142,16 @@ mod tests {
         let mut migration = Migration::clone(&world.state.migrations[&id]);
         let (usual, fast) = (Transport::Compression, (400_000, 128));
         for (slower, transport, setting, requested, expected) in [
-            ((0, 64), usual, 2, 0, 2),
-            ((25_000, 64), usual, 2, 0, 3),
-            ((25_000, 64), Transport::Multichannel, 2, 0, 4),
-            ((100_000, 64), usual, 2, 0, 10),
-            ((100_000, 16), usual, 2, 0, 4),
-            (fast, usual, 2, 0, 16),
-            (fast, usual, 3, 0, 3),
-            (fast, usual, 2, 2, 2),
-            (fast, Transport::Tcp, 2, 0, 1),
+            ((0, 64), usual, 0, 0, 2),
+            ((25_000, 64), usual, 0, 0, 3),
+            ((25_000, 64), Transport::Multichannel, 0, 0, 4),
+            ((100_000, 64), usual, 0, 0, 10),
+            ((100_000, 16), usual, 0, 0, 4),
+            (fast, usual, 0, 0, 16),
+            (fast, usual, 2, 0, 2),
+            (fast, Transport::Multichannel, 3, 0, 3),
+            (fast, usual, 0, 2, 2),
+            (fast, Transport::Tcp, 0, 0, 1),
         ] {
             world.state.settings.migration_channels = setting;
             migration.options.transport = Some(transport);

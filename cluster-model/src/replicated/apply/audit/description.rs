@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::replicated::audit::FieldChange;
+use crate::replicated::state::digest;
 
 /// Stands for a value that the audit log does not show.
 pub(super) const HIDDEN: &str = "(hidden)";
@@ -41,6 +42,14 @@ impl Description {
         if !text.is_empty() {
             self.0.insert(path.to_owned(), Field::Hidden(text));
         }
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        let mut bytes = Vec::new();
+        for (path, Field::Shown(text) | Field::Hidden(text)) in &self.0 {
+            bytes.extend([path.as_bytes(), b"\0", text.as_bytes(), b"\0"].concat());
+        }
+        digest(&bytes)
     }
 
     fn flatten(&mut self, path: &str, value: &Value) {

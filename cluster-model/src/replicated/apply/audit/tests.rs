@@ -18,6 +18,8 @@ fn by_token(world: &World, token: &str, command: Command) -> Envelope {
         actor: "ann".into(),
         asked: Some(AuditContext {
             token: token.into(),
+            expects: matches!(command, Command::SetSettings { .. })
+                .then(|| world.state.revision_of(&command)),
             ..AuditContext::default()
         }),
         ..world.envelope(command)

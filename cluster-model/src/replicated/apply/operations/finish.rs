@@ -47,9 +47,15 @@ impl ClusterState {
                     let _ = self.set_desired(entry, *vm, Desired::Running, false, None);
                 }
             }
-            Task::Clone { target, .. }
-            | Task::Restore { target, .. }
-            | Task::ImportVm { target } => {
+            Task::Restore {
+                target, options, ..
+            } => {
+                self.create_from_files(entry, operation, target)?;
+                if let Some(vm) = self.vms.get_mut(&VmId(entry.index.0)) {
+                    vm.copy_of = options.copy_of;
+                }
+            }
+            Task::Clone { target, .. } | Task::ImportVm { target } => {
                 self.create_from_files(entry, operation, target)?;
             }
             Task::Backup { .. } => self.expire_trackers(entry, operation, replaces),

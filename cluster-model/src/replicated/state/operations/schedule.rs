@@ -124,6 +124,7 @@ impl Schedule {
             .records()
             .filter(move |vm| !test_vms.contains(&vm.id));
         let vms = vms.filter(|vm| self.selects(vm) && !vm.is_replica());
+        let vms = vms.filter(|vm| !state.is_isolated_copy(vm) || self.names(vm));
         vms.filter(|vm| vm.disks.iter().any(|disk| disk.made))
     }
 

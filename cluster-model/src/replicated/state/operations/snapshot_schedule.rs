@@ -62,6 +62,8 @@ impl SnapshotSchedule {
     pub fn vms<'s>(&'s self, state: &'s ClusterState) -> impl Iterator<Item = &'s Vm> {
         let vms = state.vms.records();
         let vms = vms.filter(|vm| self.selects(vm) && !vm.is_replica());
+        let vms =
+            vms.filter(|vm| !state.is_isolated_copy(vm) || self.spec.vms.contains_key(&vm.uuid()));
         vms.filter(|vm| vm.disks.iter().any(|disk| disk.made))
     }
 

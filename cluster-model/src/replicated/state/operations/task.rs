@@ -148,6 +148,9 @@ pub struct RestoreOptions {
     /// Whether the restore may use the space that is reserved for guests and the trash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_space_check: bool,
+    /// The VM beside which the new one is an isolated copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<VmId>,
 }
 
 /// A location that backups are read from.

@@ -13,7 +13,7 @@ import { Advanced, CheckField, FieldRow, SelectField, TimeoutField, useForm } fr
 import { Reason } from "../../ui/message";
 import { Loaded, Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
-import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves } from "../remotes/moves";
+import { MappingFields, mappingOf, NO_MAPPING, RemoteMoves, WITHOUT_BACKUPS } from "../remotes/moves";
 
 type Move = Schema<"DrainMove">;
 
@@ -42,8 +42,14 @@ export function DrainMoves({ label, moves }: { label: string; moves: readonly Mo
 
 export function DrainDialog({ node }: { node: string }) {
   const remotes = useRemoteNames();
-  const { values, field } = useForm({ remote: "", deadline: "", onDeadline: "stay", ...NO_MAPPING });
-  const { remote, with_storage } = values;
+  const { values, field } = useForm({
+    remote: "",
+    deadline: "",
+    onDeadline: "stay",
+    allow_quorum_loss: false,
+    ...NO_MAPPING,
+  });
+  const { remote, with_storage, allow_quorum_loss } = values;
   const { mapping, flags } = mappingOf(values);
   const deadline_s = parseTimeout(values.deadline);
   const shutdown_at_deadline = !!deadline_s && values.onDeadline === "shutdown";
@@ -51,16 +57,18 @@ export function DrainDialog({ node }: { node: string }) {
 
   const drain = async (dry_run: boolean) =>
     remote
-      ? call("NodeDrainRemote", { path, body: { remote, mapping, dry_run } })
-      : call("NodeDrain", { path, body: { with_storage, deadline_s, shutdown_at_deadline, dry_run } });
+      ? call("NodeDrainRemote", { path, body: { remote, mapping, allow_quorum_loss, dry_run } })
+      : call("NodeDrain", {
+          path,
+          body: { with_storage, deadline_s, shutdown_at_deadline, allow_quorum_loss, dry_run },
+        });
   const plan = useLoad(JSON.stringify([remote, mapping]), () => drain(true), ONCE);
-  const command = clusterctl(
-    "drain",
-    [node],
-    remote
-      ? { "to-cluster": remote, ...flags }
-      : { "with-storage": with_storage, deadline: values.deadline, "on-deadline": shutdown_at_deadline && "shutdown" },
-  );
+  const options = remote
+    ? { "to-cluster": remote, ...flags }
+    : { "with-storage": with_storage, deadline: values.deadline, "on-deadline": shutdown_at_deadline && "shutdown" };
+  const command = clusterctl("drain", [node], { ...options, "allow-quorum-loss": allow_quorum_loss });
+  // The plan for a remote does not tell whether the quorum needs the node.
+  const mayNeedVote = plan.data && (!("node" in plan.data) || plan.data.power_off !== (plan.data.storage?.problem ?? ""));
   const submit = async () => {
     await drain(false);
     navigate(href("nodes", node));
@@ -87,6 +95,10 @@ export function DrainDialog({ node }: { node: string }) {
       <Loaded query={plan}>
         {(plan) => ("node" in plan ? <Plan plan={plan} /> : <RemoteMoves moves={plan.moves} />)}
       </Loaded>
+      {remote && <CheckField label={WITHOUT_BACKUPS} {...field("without_backups")} />}
+      {mayNeedVote && (
+        <CheckField label="Drain even if the cluster loses its quorum without this node" {...field("allow_quorum_loss")} />
+      )}
       <Advanced>
         {remote ? (
           <MappingFields volumes={field("volumes")} networks={field("networks")} />

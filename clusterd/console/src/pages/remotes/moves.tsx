@@ -7,15 +7,22 @@ import { Notice } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 
 /** The form values of a mapping. */
-export const NO_MAPPING = { with_storage: false, volumes: "", networks: "" };
+export const NO_MAPPING = { with_storage: false, without_backups: false, volumes: "", networks: "" };
+
+export const WITHOUT_BACKUPS = "Move even if the remote has no backup schedule to replace this cluster's";
 
 /** Converts them for the API and for clusterctl. */
 export function mappingOf(values: typeof NO_MAPPING) {
-  const { with_storage } = values;
+  const { with_storage, without_backups } = values;
   const [volumes, networks] = [parsePairs(values.volumes) ?? {}, parsePairs(values.networks) ?? {}];
   return {
-    mapping: { with_storage, volumes, networks },
-    flags: { "with-storage": with_storage, "map-volume": pairs(volumes), "map-network": pairs(networks) },
+    mapping: { with_storage, without_backups, volumes, networks },
+    flags: {
+      "with-storage": with_storage,
+      "without-backups": without_backups,
+      "map-volume": pairs(volumes),
+      "map-network": pairs(networks),
+    },
   };
 }
 

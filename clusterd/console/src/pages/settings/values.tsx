@@ -8,7 +8,7 @@ import { number } from "../../lib/format";
 import { parseIn } from "../../lib/parse";
 import { Button } from "../../ui/button";
 import { FormDialog, openDialog } from "../../ui/dialog";
-import { type Binding, NumberField, SelectField, TextField, UnitField, useForm } from "../../ui/form";
+import { type Binding, CheckField, NumberField, SelectField, TextField, UnitField, useForm } from "../../ui/form";
 import { Card } from "../../ui/layout";
 import { Loaded } from "../../ui/states";
 import { toast } from "../../ui/toast";
@@ -76,9 +76,13 @@ function EditDialog({ group, settings }: { group: string; settings: Settings }) 
   const names = namesIn(group);
   const initial = Object.fromEntries(names.map((name) => [name, String(settings[name] ?? "")])) as Record<Name, string>;
   const { values, field } = useForm(initial);
+  const consent = useForm({ prune: false });
+  const lowers = Number(values.backups_kept) < Number(settings.backups_kept);
+  const prune = lowers && consent.values.prune;
   const changed = names.filter((name) => values[name] !== initial[name]);
   const submit = async () => {
     await call("SettingsSet", {
+      query: { prune },
       body: Object.fromEntries(changed.map((name) => [name, typed(values[name], settings[name], SETTINGS[name])])),
     });
     toast("Saved the settings");
@@ -93,6 +97,7 @@ function EditDialog({ group, settings }: { group: string; settings: Settings }) 
       command={clusterctl(
         "cluster set",
         changed.length > 0 ? changed.map((name) => `${name}=${values[name]}`) : ["SETTING=VALUE"],
+        { prune },
       )}
       onSubmit={submit}
     >
@@ -101,6 +106,7 @@ function EditDialog({ group, settings }: { group: string; settings: Settings }) 
           <SettingField key={name} setting={SETTINGS[name]} like={settings[name]} {...field(name)} />
         ))}
       </div>
+      {lowers && <CheckField required label="Delete the backups that are no longer kept" {...consent.field("prune")} />}
     </FormDialog>
   );
 }

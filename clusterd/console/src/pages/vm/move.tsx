@@ -51,10 +51,18 @@ export function MoveDisksDialog({ vm }: { vm: Vm }) {
 export function MoveRemoteDialog({ vm }: { vm: Vm }) {
   const remotes = useQuery("RemoteList", { query: { local_only: true } }, ONCE);
   const names = remotes.data?.remotes.filter(({ state }) => state !== "invited").map(({ name }) => name) ?? [];
-  const { values, field } = useForm({ remote: "", withStorage: true, name: "", volumes: "", networks: "" });
+  const { values, field } = useForm({
+    remote: "",
+    withStorage: true,
+    withoutBackups: false,
+    name: "",
+    volumes: "",
+    networks: "",
+  });
   const remote = values.remote || onlyChoice(names);
   const mapping = {
     with_storage: values.withStorage,
+    without_backups: values.withoutBackups,
     volumes: parsePairs(values.volumes) ?? {},
     networks: parsePairs(values.networks) ?? {},
   };
@@ -82,6 +90,7 @@ export function MoveRemoteDialog({ vm }: { vm: Vm }) {
   const command = clusterctl("migrate", [vm.name], {
     "to-cluster": remote || "REMOTE",
     "with-storage": values.withStorage,
+    "without-backups": values.withoutBackups,
     "new-name": values.name,
     "map-volume": pairs(mapping.volumes),
     "map-network": pairs(mapping.networks),
@@ -103,6 +112,9 @@ export function MoveRemoteDialog({ vm }: { vm: Vm }) {
         <PairsField label="Network mapping" placeholder="prod=lan" {...field("networks")} />
       </Advanced>
       {remote && <RemotePlan check={check} />}
+      {(values.withoutBackups || check.data?.plan?.ends_backups) && (
+        <CheckField label="Move it although it will no longer be backed up" {...field("withoutBackups")} />
+      )}
     </FormDialog>
   );
 }

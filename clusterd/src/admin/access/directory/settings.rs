@@ -41,7 +41,7 @@ impl AccountsService {
     ) -> Result<SignInSettings, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let state = self.admin.confirmed_state().await?;
+        let state = self.admin.state_for_update(&change).await?;
         if self.admin.answered(&change)?.is_some() {
             let stored =
                 (state.sign_in.directory.as_ref()).and_then(|it| it.bind_password.as_ref());

@@ -19,7 +19,10 @@ impl QuotasService {
     ) -> Result<Done, Status> {
         let update = Update::of(request.change.as_ref());
         let change = parse_change(principal, request.change)?;
-        let (state, tag) = (self.admin.confirmed_state().await?, name(&request.tag)?);
+        let (state, tag) = (
+            self.admin.state_for_update(&change).await?,
+            name(&request.tag)?,
+        );
         let lists = request
             .lists
             .map(|it| update.apply(it, view(&state, &tag).lists));

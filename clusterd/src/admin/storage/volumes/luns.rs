@@ -199,6 +199,7 @@ impl AdminService {
                 request: format!("{}/fence", change.request),
                 actor: change.actor.clone(),
                 reason: change.reason.clone(),
+                based_on: std::sync::OnceLock::new(),
             };
             self.propose(&change, command).await?;
         }

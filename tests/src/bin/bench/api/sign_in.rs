@@ -160,6 +160,7 @@ async fn commits(api: &mut Api, duration: Duration, pace: Duration) -> anyhow::R
                 downtime_max_ms: Some(if latencies.len() % 2 == 0 { 200 } else { 201 }),
                 ..Settings::default()
             }),
+            prune: false,
         };
         let started = Instant::now();
         api.settings_set(request).await?;

@@ -141,7 +141,7 @@ impl<'c> Run<'c> {
         self.cluster.does(&format!("uncordon {to}")).await?;
         let began_ms = now_ms();
         self.cluster
-            .does(&format!("drain {from} --yes --no-wait"))
+            .does(&format!("drain {from} --yes --no-wait --allow-quorum-loss"))
             .await?;
         let last_ms = self.wait_for_all("migration.cut-over", began_ms).await?;
         for vm in &self.vms {

@@ -60,6 +60,7 @@ async fn configure(cluster: &TestCluster) -> anyhow::Result<()> {
             balance_auto: Some(false),
             ..Settings::default()
         }),
+        prune: false,
     };
     cluster.api().await?.api.settings_set(request).await?;
     Ok(())

@@ -1,6 +1,6 @@
 use super::*;
-use crate::operations::TrashAction;
 use crate::operations::coverage::{schedule_warnings, vms_without_backup};
+use crate::operations::{RestoreOptions, TrashAction};
 
 fn new_scene() -> Scene {
     let mut scene = Scene::new(FenceClass::GidToken);
@@ -68,6 +68,72 @@ fn useless_schedules_have_warnings() {
     assert!(define(&mut scene, &spec).contains("also holds disks of 1 selected VM"));
     spec.volume = scene.add_volume("backups");
     assert_eq!(define(&mut scene, &spec), "");
+}
+
+#[test]
+fn backups_beside_the_disks_raise_an_alert_if_there_is_another_volume() {
+    let mut scene = new_scene();
+    let has_alert = |scene: &Scene| {
+        let alerts = alert::of_state(&scene.world.state);
+        alerts.iter().any(|it| it.kind == "backup-same-volume")
+    };
+    let mut spec = nightly(scene.world.volume());
+    spec.options.all_vms = true;
+    define(&mut scene, &spec);
+    assert!(!has_alert(&scene));
+    spec.volume = scene.add_volume("backups");
+    assert!(has_alert(&scene));
+    scene.world.done(command(OperationCommand::SetSchedule {
+        name: name("second"),
+        spec: Some(spec),
+    }));
+    assert!(!has_alert(&scene));
+}
+
+#[test]
+fn an_isolated_copy_joins_schedules_when_it_is_named_tagged_or_alone() {
+    let mut scene = new_scene();
+    let mut spec = nightly(scene.world.volume());
+    spec.options.all_vms = true;
+    define(&mut scene, &spec);
+    let target = scene.clone_task("copy").target().unwrap().clone();
+    let id = scene.start(Task::Restore {
+        backup: "db-1".into(),
+        from: None,
+        target,
+        options: RestoreOptions {
+            copy_of: Some(scene.vm),
+            ..Default::default()
+        },
+    });
+    scene.complete(id);
+    let copy = scene.world.state.vm_named(&name("copy")).unwrap().id;
+    let is_covered = |state: &crate::ClusterState| {
+        let schedule = &state.operations.schedules[&name("nightly")];
+        schedule.vms(state).any(|vm| vm.id == copy)
+    };
+    assert!(!is_covered(&scene.world.state));
+
+    let mut tagged = scene.world.state.clone();
+    tagged
+        .vms
+        .get_mut(&copy)
+        .unwrap()
+        .spec
+        .tags
+        .insert(name("prod"));
+    tagged.vms.reindex();
+    assert!(is_covered(&tagged));
+
+    spec.vms.insert(copy);
+    define(&mut scene, &spec);
+    assert!(is_covered(&scene.world.state));
+
+    spec.vms.clear();
+    define(&mut scene, &spec);
+    let (vm, keep_disks) = (scene.vm, false);
+    scene.world.done(Command::DeleteVm { vm, keep_disks });
+    assert!(is_covered(&scene.world.state));
 }
 
 #[test]
