@@ -18,6 +18,7 @@ pub mod balance;
 mod messages;
 mod offer;
 pub mod protocol;
+mod recovery;
 mod replicas;
 #[cfg(test)]
 mod tests;

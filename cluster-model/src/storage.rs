@@ -8,6 +8,7 @@ pub mod power_off;
 pub mod records;
 mod snapshot_history;
 pub mod space;
+pub mod stored_history;
 pub mod trash;
 
 // `apply` depends on these modules, so a change needs a format level.

@@ -277,6 +277,7 @@ impl ClusterState {
                 change:
                     VolumeChange::ImageChecked { .. }
                     | VolumeChange::SnapshotsFound { .. }
+                    | VolumeChange::ReplicaFound { .. }
                     | VolumeChange::RisksTested { .. },
             }
             | Command::Trash(TrashCommand::Reclaim { volume, .. }) => self
@@ -574,7 +575,8 @@ fn call_of(command: &Command) -> Option<Call> {
             | VolumeChange::Noout { .. }
             | VolumeChange::RisksTested { .. }
             | VolumeChange::ImageChecked { .. }
-            | VolumeChange::SnapshotsFound { .. } => None,
+            | VolumeChange::SnapshotsFound { .. }
+            | VolumeChange::ReplicaFound { .. } => None,
             VolumeChange::AdoptImage { .. }
             | VolumeChange::ForgetMap { .. }
             | VolumeChange::RecoverVm { .. } => Some(Call::VolumeFileLeave),

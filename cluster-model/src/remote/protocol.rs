@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ClusterIdentity, Decision, ExportState, Load, MoveKey, Offer, PeerNode, Placement, Prepared,
-    Receipt, Received, RemoteCommand, ReplicaRequest, Request, Response, Share, SharedVolume,
-    Status,
+    Receipt, RemoteCommand, ReplicaRequest, Request, Response, Share, SharedVolume, Status,
+    recovery,
 };
 use crate::feature_levels::COMPARED_RECORDS;
 use crate::ids::{LogIndex, MigrationId, NodeId, VolumeId};
@@ -110,13 +110,7 @@ pub fn outcome(
     let Some(migration) = asked.migration else {
         return match (&asked.request, response.ok()?) {
             (Request::Recovered { epoch, .. }, Response::Received(received)) => {
-                let epoch = *epoch;
-                let confirm = RemoteCommand::Confirm {
-                    cluster,
-                    epoch,
-                    received,
-                };
-                Some(confirm.into())
+                Some(recovery::confirmation(state, cluster, *epoch, received))
             }
             (Request::Status, Response::Status(status)) => {
                 let identity = status.identity;
@@ -340,21 +334,7 @@ pub fn answer(state: &ClusterState, cluster: &str, request: &Request) -> Respons
             }
             _ => Response::Acknowledged,
         },
-        Request::Recovered { .. } => {
-            let receipts = peer.receipts.iter().filter(|receipt| !receipt.returned);
-            let present = state.received_from(cluster).filter_map(|vm| {
-                let origin = state.remotes.origins.get(&vm.id)?;
-                let has_arrived = state.remotes.import_of(vm.id).is_none();
-                has_arrived.then_some((vm.uuid(), origin.token))
-            });
-            Response::Received(Received {
-                vms: receipts
-                    .filter_map(|it| it.arrived)
-                    .chain(present)
-                    .collect(),
-                last_token: state.token_last,
-            })
-        }
+        Request::Recovered { .. } => Response::Received(recovery::received(state, cluster)),
         Request::Commit { key, .. } | Request::Abort { key, .. } => {
             match decision(state, cluster, *key) {
                 Some(decision) => Response::Decision(decision),

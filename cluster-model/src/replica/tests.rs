@@ -1,5 +1,6 @@
 //! Runs the protocol between two logs, without data. The field tests and `lifecycle --replicas` check the bytes.
 
+mod lost_logs;
 mod recovery;
 mod roles;
 mod sites;

@@ -92,6 +92,7 @@ impl ClusterState {
         self.check_sizes_for(command)?;
         self.check_uncreated_disks(command)?;
         self.check_fence_holds(command)?;
+        self.check_attachments(command)?;
         let mut needs = command.level();
         // Older entries must replay unchanged, so the collision is refused here instead of in `apply`.
         if self.level < UNIQUE_FILE_NAMES && self.would_share_a_file(command) {

@@ -45,6 +45,7 @@ mod sharing;
 pub mod sign_in;
 mod snapshots;
 mod stale_records;
+mod stored_replicas;
 pub(crate) mod team_shares;
 mod teams;
 pub(crate) mod trash;
@@ -108,10 +109,12 @@ pub use self::segment_set::SegmentSet;
 pub use self::snapshots::{
     MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
 };
-pub(crate) use self::stale_records::SnapshotSearch;
 pub use self::stale_records::{
     Comparison, DefinedDisk, DiskChanges, FoundSnapshots, StaleRecord, VolumeListing,
 };
+pub(crate) use self::stale_records::{SnapshotSearch, names_of_lost};
+pub(crate) use self::stored_replicas::RoleDoubt;
+pub use self::stored_replicas::{ClaimBasis, FoundReplica, PeerPrimary, StoredReplica};
 pub use self::teams::Team;
 pub(crate) use self::teams::Teams;
 pub use self::trash::{TrashOrigin, Trashed};

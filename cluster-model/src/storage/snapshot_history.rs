@@ -4,41 +4,45 @@
 //! together with the disks, so equal tokens show that the last owner knew that snapshot. A preparation claims only the
 //! disks, so the definition of a stopped VM also records its token.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::VolumeId;
+use crate::ids::{Name, SnapshotId, VolumeId};
 use crate::replicated::command::VolumeChange;
-use crate::replicated::rules::file_names::is_snapshot_file_of;
+use crate::replicated::rules::file_names::{is_snapshot_file_of, snapshot_file_age};
+use crate::replicated::rules::snapshots::BLOCK_BYTES;
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
-    ClusterState, Disk, FoundSnapshots, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
+    ClusterState, FoundSnapshots, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
 };
 
-/// The snapshots of one report, as JSON. A learner may propose 32 KiB, including the envelope.
-const REPORT_BYTES_MAX: usize = 30 * 1024;
+/// What the files say about one snapshot of a definition.
+enum Condition {
+    Usable(Box<Snapshot>),
+    /// It is deleted, and older snapshots need none of its files.
+    Merged,
+    Lost,
+}
 
 impl SnapshotHistory {
     /// Describes a VM's snapshots; `None` if it has none of a user.
     pub fn of(vm: &Vm) -> Option<SnapshotHistory> {
-        let all = vm
-            .snapshots
-            .iter()
-            .filter(|it| it.keeps == SnapshotKind::Contents);
-        all.clone().find(|it| !it.temporary && !it.deleted)?;
-        let count = all.clone().filter(|it| !it.deleted).count();
-        // A replica deletes a point in every cycle, and the older ones are read through it until it is merged.
-        let is_settled = |(age, it): &(usize, &Snapshot)| {
-            it.taken && (!it.deleted || (*age > 0 && it.point().is_some()))
-        };
-        let settled = all.rev().enumerate().take_while(is_settled);
-        let mut snapshots: Vec<Snapshot> = settled
-            .map(|(_, it)| Snapshot {
+        let is_kept = |it: &Snapshot| it.is_lasting() || vm.reverts_to == Some(it.id);
+        let count = vm.snapshots.iter().filter(|it| is_kept(it)).count();
+        if count == 0 {
+            return None;
+        }
+        let all = vm.snapshots.iter();
+        let snapshots: Vec<Snapshot> = all
+            .filter(|it| it.keeps == SnapshotKind::Contents)
+            .map(|it| Snapshot {
                 claimed_under: None,
                 merge: None,
+                temporary: !is_kept(it),
+                deleted: !is_kept(it),
+                taken: true,
                 ..it.clone()
             })
             .collect();
-        snapshots.reverse();
         let others = vm
             .snapshots
             .iter()
@@ -63,13 +67,34 @@ impl SnapshotHistory {
         })
     }
 
-    /// The number of snapshots that the VM had.
-    pub fn count(&self) -> usize {
-        self.count
+    /// The names of the listed snapshots that should return.
+    pub(super) fn names(&self) -> BTreeSet<Name> {
+        let lasting = self.snapshots.iter().filter(|it| it.is_lasting());
+        lasting.map(|it| it.name.clone()).collect()
+    }
+
+    /// The number of older snapshots that the definition omits.
+    pub(super) fn unlisted(&self) -> usize {
+        let listed = self.snapshots.iter().filter(|it| !it.deleted);
+        self.count.saturating_sub(listed.count())
+    }
+
+    pub(super) fn has_points(&self) -> bool {
+        self.snapshots.iter().any(|it| it.point().is_some())
+    }
+
+    /// The newest of the `found` snapshots, if it is a point behind which a replica's disks may be half-written.
+    ///
+    /// A takeover changes the token, so a VM that still has the token of its newest point is a replica.
+    pub(super) fn point_of_replica(&self, found: &[Snapshot]) -> Option<SnapshotId> {
+        let newest = found.last().filter(|it| it.is_lasting() && it.is_made())?;
+        let is_replica =
+            newest.point().is_some() && self.token == Some(newest.files.first()?.since);
+        is_replica.then_some(newest.id)
     }
 
     /// Returns the change that creates `vm` with the snapshots that are intact, or `None` if a pending revert needs another.
-    pub fn recovery(
+    pub(crate) fn recovery(
         &self,
         state: &ClusterState,
         vm: &NewVm,
@@ -92,52 +117,43 @@ impl SnapshotHistory {
         let is_unclaimed = tokens.max() <= self.token;
         let can_revert = self
             .reverts_to
-            .is_none_or(|id| is_unclaimed && snapshots.iter().any(|it| it.id == id));
+            .is_none_or(|id| is_unclaimed && snapshots.iter().any(|it| it.id == id && !it.deleted));
         can_revert.then(|| VolumeChange::RecoverVm {
             vm: Box::new(vm.clone()),
             snapshots,
             reverts_to: self.reverts_to,
             revert_begun: self.revert_begun,
             resumes_from: self.resumes_from.filter(|_| is_unclaimed),
+            awaits_reports: false,
+            replica: None,
         })
     }
 
-    /// Returns the reports about a recovered VM that must precede the comparison of `volume`, which stores this history.
-    pub fn reports(
+    /// Returns what `volume`, which stores this history, confirms of it for a recovered VM.
+    pub(super) fn found(
         &self,
         state: &ClusterState,
         vm: &Vm,
         volume: VolumeId,
         files: &BTreeMap<VolumeId, ListedFiles>,
-    ) -> Vec<VolumeChange> {
-        let is_awaited = vm
-            .stale
-            .as_ref()
-            .is_some_and(|it| it.search.is_some() && it.unchecked.contains(&volume));
-        if !is_awaited {
-            return Vec::new();
-        }
+    ) -> FoundSnapshots {
         let disk_at = |number: usize| vm.disks.get(number).map(|it| (it.volume, it.path.as_str()));
-        let mut snapshots = self
+        let snapshots = self
             .intact(state, disk_at, files, Some(volume))
             .unwrap_or_default();
-        while crate::json::encode(&snapshots).is_ok_and(|it| it.len() > REPORT_BYTES_MAX) {
-            snapshots.remove(0);
-        }
         let disks = vm
             .disks
             .iter()
             .filter_map(|it| files.get(&it.volume)?.get(&it.path));
-        // The log can be too short to number the snapshots, and is padded with repetitions.
-        let count = 1 + snapshots.len().saturating_sub(state.applied.0 as usize);
-        let found = FoundSnapshots {
+        let lacks_target =
+            (snapshots.iter()).any(|it| it.deleted && Some(it.id) == self.reverts_to);
+        FoundSnapshots {
             snapshots,
             reverts_to: self.reverts_to,
             revert_begun: self.revert_begun,
-            is_unclaimed: disks.map(|(_, token)| *token).max() <= self.token,
-        };
-        let (vm, as_of) = (vm.id, state.applied);
-        vec![VolumeChange::SnapshotsFound { vm, as_of, found }; count]
+            is_unclaimed: disks.map(|(_, token)| *token).max() <= self.token && !lacks_target,
+            names: BTreeSet::new(),
+        }
     }
 
     /// Returns the valid snapshots. With `only`, the files on other volumes are left to those volumes' reports.
@@ -160,50 +176,19 @@ impl SnapshotHistory {
                 return None;
             }
         }
-        let found = |file: &Disk, is_point: bool| {
-            let volume = *volumes.get(&file.volume)?;
-            let made = match files.get(&volume).map(|it| it.get(&file.path)) {
-                _ if !is_checked(volume) => file.made,
-                // The next pass creates a point's files, and the definition records that a moment later.
-                Some(Some((size_bytes, _)))
-                    if *size_bytes >= file.size_bytes && (file.made || is_point) =>
-                {
-                    true
-                }
-                Some(None) if !file.made => false,
-                _ => return None,
-            };
-            state.is_adoptable(volume, &file.path).then(|| Disk {
-                volume,
-                made,
-                ..file.clone()
-            })
-        };
-        // The files of a deleted point are removed only after the merge.
-        let is_removed = |file: &Disk| {
-            let listed = volumes.get(&file.volume).filter(|it| is_checked(**it));
-            let listed = listed.and_then(|it| files.get(it));
-            file.made && listed.is_some_and(|it| !it.contains_key(&file.path))
-        };
-        let needed = self
-            .snapshots
-            .iter()
-            .filter(|it| !it.deleted || !it.files.iter().any(is_removed));
+        let checked = files.iter().filter(|(volume, _)| is_checked(**volume));
+        let checked: BTreeMap<VolumeId, &ListedFiles> = checked.map(|(id, it)| (*id, it)).collect();
+        let mut snapshots = Vec::new();
         // A snapshot is read through all newer ones.
-        let newest = needed.rev().map_while(|it| {
-            let files = it
-                .files
-                .iter()
-                .map(|file| found(file, it.point().is_some()));
-            Some(Snapshot {
-                files: files.collect::<Option<_>>()?,
-                deleted: false,
-                ..it.clone()
-            })
-        });
-        let mut snapshots: Vec<Snapshot> = newest.collect();
-        snapshots.reverse();
-        Some(snapshots)
+        for stored in self.snapshots.iter().rev() {
+            match examine(state, stored, &volumes, &checked) {
+                Condition::Usable(snapshot) => snapshots.push(*snapshot),
+                Condition::Merged => {}
+                Condition::Lost => break,
+            }
+        }
+        let oldest_first = snapshots.into_iter().rev();
+        Some(oldest_first.skip_while(|it| it.deleted).collect())
     }
 
     /// Whether the last owner of a disk wrote the newest of these snapshots, and no later one.
@@ -217,15 +202,71 @@ impl SnapshotHistory {
                     .flat_map(|it| &it.files)
                     .any(|it| it.path == *path)
         };
+        let own = self.snapshots.iter().filter_map(|it| it.file_of(number));
+        let newest = own.filter_map(|(it, _)| snapshot_file_age(&it.path)).max();
+        // The file of a merged snapshot is removed a moment after the definition has dropped it.
+        let is_older = |path: &str| snapshot_file_age(path).is_some_and(|it| Some(it) < newest);
         let has_later = files.keys().any(|it| {
-            is_snapshot_file_of(it, disk) && token_of(it) >= token_of(disk) && !is_known(it)
+            is_snapshot_file_of(it, disk)
+                && token_of(it) >= token_of(disk)
+                && !is_known(it)
+                && !is_older(it)
         });
-        let newest = self.snapshots.last().and_then(|it| it.file_of(number));
-        let claimed = newest
-            .filter(|(file, _)| file.made)
-            .and_then(|(file, _)| token_of(&file.path));
-        !has_later && claimed.max(self.token) >= token_of(disk)
+        // An owner writes the newest lasting snapshot, or a deleted one after it.
+        let lasting = self.snapshots.iter().rposition(Snapshot::is_lasting);
+        let written = self.snapshots.iter().skip(lasting.unwrap_or(0));
+        let claimed = written.filter_map(|it| token_of(&it.file_of(number)?.0.path));
+        !has_later && claimed.max().max(self.token) >= token_of(disk)
     }
+}
+
+/// Checks a snapshot's files in the `listed` volumes. `volumes` maps the IDs in the definition to this cluster's.
+fn examine(
+    state: &ClusterState,
+    stored: &Snapshot,
+    volumes: &BTreeMap<VolumeId, VolumeId>,
+    listed: &BTreeMap<VolumeId, &ListedFiles>,
+) -> Condition {
+    let mut snapshot = Box::new(stored.clone());
+    let was_deleted = !stored.is_lasting();
+    let mut is_deleted = was_deleted;
+    // The definition records the creation of a point's or a copy's files a moment later.
+    let may_be_made = was_deleted || stored.point().is_some();
+    for (index, file) in snapshot.files.iter_mut().enumerate() {
+        let Some(volume) = volumes.get(&file.volume) else {
+            return Condition::Lost;
+        };
+        file.volume = *volume;
+        if !state.is_adoptable(file.volume, &file.path) {
+            return Condition::Lost;
+        }
+        let Some(listed) = listed.get(volume) else {
+            file.made |= was_deleted;
+            continue;
+        };
+        // A merge shortens a disk's file by whole blocks, and never its table. Saved memory is not needed any more.
+        let is_merging = |bytes: u64| match stored.disk_bytes.get(index) {
+            Some(disk) => {
+                bytes >= SnapshotKind::blocks_at(*disk) && bytes.is_multiple_of(BLOCK_BYTES)
+            }
+            None => was_deleted,
+        };
+        match listed.get(&file.path).map(|(size_bytes, _)| *size_bytes) {
+            // Its files are removed only after the merge, and are written only once they all exist.
+            None if was_deleted => return Condition::Merged,
+            None if !file.made => continue,
+            Some(_) if !file.made && !may_be_made => return Condition::Lost,
+            Some(bytes) if bytes >= file.size_bytes => {}
+            Some(bytes) if (file.made || was_deleted) && is_merging(bytes) => is_deleted = true,
+            Some(_) if was_deleted && !file.made => return Condition::Merged,
+            Some(_) | None => return Condition::Lost,
+        }
+        file.made = true;
+    }
+    if is_deleted {
+        snapshot.resume_merge();
+    }
+    Condition::Usable(snapshot)
 }
 
 #[cfg(test)]

@@ -91,7 +91,11 @@ impl AdminService {
             self.admit(&change, std::slice::from_ref(&command)).await?;
         }
         let command = self.with_stored_snapshots(&change, command).await?;
+        let is_recovered = matches!(command, Command::Volume { .. });
         let (_, outcome) = self.propose(&change, command).await?;
+        if is_recovered {
+            self.wait_for_comparisons().await;
+        }
         match outcome {
             Outcome::Vm(id) => self.prepared_reply(id).await,
             other => Err(status(

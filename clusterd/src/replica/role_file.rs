@@ -2,6 +2,7 @@
 //!
 //! Each revision has its own file, `.baton-replicas/REPLICA.REVISION.json`, so that a late write cannot replace a newer one.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use cluster_model::replica::{ReplicaId, SiteRole};
@@ -21,6 +22,22 @@ async fn list(files: &VolumeFiles, id: ReplicaId) -> io::Result<Vec<(Option<u64>
         ))
     });
     Ok(own.collect())
+}
+
+/// Returns the latest revision of every replica's role on a volume.
+pub(crate) async fn revisions(files: &VolumeFiles) -> io::Result<BTreeMap<ReplicaId, u64>> {
+    let parse = |name: &str| {
+        let (id, revision) = name.strip_suffix(".json")?.split_once('.')?;
+        let id = ReplicaId(u64::from_str_radix(id, 16).ok()?);
+        Some((id, revision.parse::<u64>().ok()?))
+    };
+    let mut latest = BTreeMap::new();
+    let names = files.list(DIRECTORY).await?;
+    for (id, revision) in names.iter().filter_map(|(name, _)| parse(name)) {
+        let known = latest.entry(id).or_insert(revision);
+        *known = revision.max(*known);
+    }
+    Ok(latest)
 }
 
 pub(super) async fn read(files: &VolumeFiles, id: ReplicaId) -> io::Result<Option<SiteRole>> {

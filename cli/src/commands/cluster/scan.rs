@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{
     Bus, DiskBoot, DiskSpec, FileState, Firmware, LinuxBoot, RemoteTakeOverRequest, SelfCheckBoot,
-    VmCreateRequest, VmDefinition, VmSpec, VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest,
+    VmCreateRequest, VmDefinition, VmSpec, VmView, VolumeFile, VolumeFileLeaveRequest,
+    VolumeFilesRequest,
 };
 use serde_json::json;
 
@@ -262,6 +263,17 @@ fn cd_advice(name: &str, vm: &VmDefinition) -> Option<String> {
     ))
 }
 
+/// Says what a recreated VM is, and how to run it.
+fn next_step(name: &str, vm: &VmView) -> String {
+    match &vm.replica_of {
+        Some(cluster) => format!(
+            "{name}, the replica of a VM in {cluster}; if that cluster is gone: clusterctl replica failover {name}"
+        ),
+        None if !vm.held.is_empty() => format!("{name}, which is held: {}", vm.held),
+        None => format!("{name}; start it: clusterctl vm start {name}"),
+    }
+}
+
 /// Creates stopped VMs for the volume's unowned files.
 pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
@@ -359,7 +371,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::FAILURE);
     }
     let (mut made, mut refused) = (Vec::new(), Vec::new());
-    let mut registered = Vec::new();
+    let (mut registered, mut next_steps) = (Vec::new(), Vec::new());
     for (number, (_, path, name)) in images.into_iter().enumerate() {
         let request = VolumeFileLeaveRequest {
             change: c.change_of(&format!("image.{number}")),
@@ -410,7 +422,9 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             connection.api.vm_create(request).await
         };
         match adopted.await.map_err(CliError::from) {
-            Ok(_) => {
+            Ok(reply) => {
+                let view = reply.into_inner().vm.unwrap_or_default();
+                next_steps.push(next_step(&name, &view));
                 if let Some(advice) = advice {
                     eprintln!("note: {advice}");
                 }
@@ -434,8 +448,8 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             for name in &registered {
                 output::text(format!("✔ image {name}"))?;
             }
-            for name in &made {
-                output::text(format!("✔ {name}; start it: clusterctl vm start {name}"))?;
+            for next_step in &next_steps {
+                output::text(format!("✔ {next_step}"))?;
             }
             for (name, why) in &refused {
                 output::text(format!("✘ {name}: {why}"))?;

@@ -91,7 +91,8 @@ fn a_restore_finds_the_older_points_during_a_merge() {
             .recovery(&world.state, &vm, &files)
         {
             Some(VolumeChange::RecoverVm { snapshots, .. }) => {
-                assert!(snapshots.iter().all(|it| !it.deleted && it.merge.is_none()));
+                let mut deleted = snapshots.iter().filter(|it| it.deleted);
+                assert!(deleted.all(|it| it.id == merged.id));
                 snapshots
                     .iter()
                     .map(crate::Snapshot::is_made)

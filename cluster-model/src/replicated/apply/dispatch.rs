@@ -19,6 +19,7 @@ impl ClusterState {
         }
         if self.level >= crate::feature_levels::SAFE_DEFAULTS {
             self.check_fence_holds(command)?;
+            self.check_attachments(command)?;
         }
         self.check_replica_lock(command)?;
         self.check_not_locked(command)?;

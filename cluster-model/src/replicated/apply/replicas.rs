@@ -3,6 +3,7 @@
 mod lock;
 mod points;
 mod receiving;
+mod recovery;
 mod roles;
 mod sending;
 mod switches;

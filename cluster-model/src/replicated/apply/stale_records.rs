@@ -21,11 +21,12 @@ use super::Entry;
 use super::specs::bad;
 use crate::feature_levels::{COMPARED_RECORDS, SAFE_DEFAULTS};
 use crate::ids::{VmId, VolumeId};
-use crate::replicated::command::Command;
+use crate::replicated::command::{Command, VolumeChange};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{
-    ClusterState, Comparison, Desired, Disk, Leftover, SnapshotKind, StaleRecord, Vm,
+    ClusterState, Comparison, Desired, Disk, DiskSource, DiskSpec, Leftover, SnapshotKind,
+    StaleRecord, Vm,
 };
 use crate::text::text;
 
@@ -46,15 +47,28 @@ impl Vm {
                 stale.unsearched.clear();
             }
             let is_compared = stale.unchecked.is_empty() && stale.unsearched.is_empty();
-            is_compared && stale.changes.is_empty() && !stale.lacks_revert
+            let is_held = stale.lacks_revert || stale.role_doubt.is_some();
+            is_compared && stale.changes.is_empty() && !is_held
         });
+    }
+
+    /// Returns the mark, which is created if the record has none.
+    pub(super) fn mark_stale(&mut self, entry: &Entry<'_>) -> &mut StaleRecord {
+        self.stale.get_or_insert_with(|| {
+            Box::new(StaleRecord {
+                since: entry.index,
+                at_ms: entry.at_ms,
+                ..StaleRecord::default()
+            })
+        })
     }
 
     /// Records an administrator's confirmation that the list of disks is right. It replaces no comparison.
     pub(super) fn accept_disk_list(&mut self) {
         if let Some(stale) = &mut self.stale {
-            // A lost revert is shown last, and can be accepted only then.
-            stale.lacks_revert &= !(stale.unchecked.is_empty() && stale.changes.is_empty());
+            // The reasons are shown in turn, and each can be accepted only then.
+            let shows_revert = stale.changes.is_empty() && stale.role_doubt.take().is_none();
+            stale.lacks_revert &= !(stale.unchecked.is_empty() && shows_revert);
             stale.changes = Default::default();
             // A volume that holds none of the disks may be gone for good.
             if stale.unchecked.is_empty() {
@@ -84,6 +98,14 @@ impl ClusterState {
         discarded
     }
 
+    /// Lets a VM that a scan has just created wait for its volumes' reports.
+    pub(super) fn await_reports(&mut self, entry: &Entry<'_>, id: VmId) {
+        self.require_comparison(entry, id);
+        if let Some(stale) = self.vms.get_mut(&id).and_then(|vm| vm.stale.as_mut()) {
+            stale.search = Some(Default::default());
+        }
+    }
+
     fn require_comparison(&mut self, entry: &Entry<'_>, id: VmId) {
         let Some(vm) = self.vms.get_mut(&id) else {
             return;
@@ -101,6 +123,7 @@ impl ClusterState {
             may_be_claimed: vm.disks.iter().any(|disk| !has_files(&disk.volume)),
             search: None,
             lacks_revert: vm.stale.as_ref().is_some_and(|it| it.lacks_revert),
+            role_doubt: vm.stale.as_ref().and_then(|it| it.role_doubt.clone()),
         }));
         vm.distrust_preparation();
         vm.review_staleness();
@@ -245,6 +268,31 @@ impl ClusterState {
         } else {
             Ok(())
         }
+    }
+
+    /// Explains that one of these disks is a kept file whose size or block map may be recorded wrongly, if it is.
+    pub fn attachment_wait(&self, disks: &[DiskSpec]) -> Option<String> {
+        let mut existing = disks.iter().filter(|it| it.source == DiskSource::Existing);
+        existing.find_map(|disk| {
+            let volume = self.volume_named(&disk.volume)?.id;
+            let is_kept = (self.leftovers).contains_key(&Leftover::key(volume, &disk.path));
+            (is_kept && self.unmeasured_volumes.contains(&volume))
+                .then(|| text!(KeptFileUnchecked, path = disk.path, volume = disk.volume))
+        })
+    }
+
+    /// Refuses to attach a kept file before its volume has been compared.
+    pub(crate) fn check_attachments(&self, command: &Command) -> Result<(), Rejection> {
+        let disks = match command {
+            Command::CreateVm { disks, .. } | Command::DefineVm { disks, .. } => disks,
+            Command::Volume {
+                change: VolumeChange::RecoverVm { vm, .. },
+                ..
+            } => &vm.disks,
+            _ => return Ok(()),
+        };
+        self.attachment_wait(disks)
+            .map_or(Ok(()), |why| bad("disks", why))
     }
 
     /// Refuses the commands that act on a stale record without copying its disks.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::specs::{bad, file_name_is_plain};
 use super::{Applied, Entry};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{DiskId, LogIndex, NodeId, SnapshotId, VmId, VolumeId};
 use crate::replicated::command::VolumeChange;
 use crate::replicated::event::{Object, Severity};
@@ -92,17 +93,29 @@ impl ClusterState {
                 self.record_found_snapshots(*vm, volume, *as_of, found);
                 Ok(Outcome::Nothing)
             }
+            VolumeChange::ReplicaFound { vm, as_of, found } => {
+                self.record_found_replica(*vm, volume, *as_of, found);
+                Ok(Outcome::Nothing)
+            }
             VolumeChange::RecoverVm {
                 vm,
                 snapshots,
                 reverts_to,
                 revert_begun,
                 resumes_from,
+                awaits_reports,
+                replica,
             } => {
                 self.check_found_snapshots(entry.index, snapshots)?;
                 let created = self.create_vm(entry, &vm.name, (&vm.spec, &vm.disks), vm.desired)?;
-                let revert = (*reverts_to, *revert_begun);
-                self.adopt_snapshots(VmId(entry.index.0), snapshots, revert, *resumes_from)?;
+                let (id, revert) = (VmId(entry.index.0), (*reverts_to, *revert_begun));
+                if let Some(stored) = replica {
+                    self.adopt_replica(id, stored)?;
+                }
+                self.adopt_snapshots(id, snapshots, revert, *resumes_from)?;
+                if *awaits_reports {
+                    self.await_reports(entry, id);
+                }
                 Ok(created)
             }
         }
@@ -120,9 +133,10 @@ impl ClusterState {
             self.leftovers
                 .remove(&Leftover::key(file.volume, &file.path));
         }
+        let level = self.level;
         let vm = self.vm_mut(vm)?;
         for found in snapshots {
-            let id = vm.adopt_snapshot(found.clone());
+            let id = vm.adopt_snapshot(found.clone(), level);
             if reverts_to == Some(found.id) {
                 (vm.reverts_to, vm.revert_begun) = (Some(id), revert_begun);
             }
@@ -249,10 +263,16 @@ impl ClusterState {
 
 impl Vm {
     /// Appends a snapshot of another log under the next ID, and returns that.
-    fn adopt_snapshot(&mut self, mut snapshot: Snapshot) -> SnapshotId {
+    fn adopt_snapshot(&mut self, mut snapshot: Snapshot, level: u32) -> SnapshotId {
         let id = SnapshotId(self.snapshots.len() as u64 + 1);
         for (number, file) in snapshot.files.iter_mut().enumerate() {
-            file.id = DiskId::of(LogIndex(id.0), number);
+            // The entry with that index may have recorded the VM's disks, which take the first positions.
+            let position = if level >= SAFE_DEFAULTS {
+                (DiskId::EACH as usize - 1).saturating_sub(number)
+            } else {
+                number
+            };
+            file.id = DiskId::of(LogIndex(id.0), position);
             if !file.made {
                 file.since = self.ownership.token;
             }

@@ -11,8 +11,8 @@ use crate::replicated::state::remotes::{
     Allowance, Birth, ClusterIdentity, MoveKey, Target, VolumeOwner,
 };
 use crate::replicated::state::{
-    Additions, CpuExtras, Disk, MigrationCause, MigrationOptions, Node, Snapshot, VmSpec, VmUuid,
-    Volume,
+    Additions, CpuExtras, Disk, MigrationCause, MigrationOptions, Node, PeerPrimary, Snapshot,
+    VmSpec, VmUuid, Volume,
 };
 use crate::replicated::trust::Sha256;
 
@@ -247,4 +247,8 @@ pub struct Received {
     pub vms: Vec<(VmUuid, Token)>,
     /// The newest token that the cluster has issued.
     pub last_token: Token,
+    /// The replicated VMs that it may run; release 0.3.0 does not say. An entry with this list only holds those VMs,
+    /// so that many can take several entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primaries: Option<Vec<PeerPrimary>>,
 }

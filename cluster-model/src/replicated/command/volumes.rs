@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{LogIndex, Name, NodeId, SnapshotId, Token, VmId};
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
-    FoundSnapshots, ImageFault, ImageKind, NooutFlag, Snapshot, VolumeRisks, VolumeServers,
+    FoundReplica, FoundSnapshots, ImageFault, ImageKind, NooutFlag, Snapshot, StoredReplica,
+    VolumeRisks, VolumeServers,
 };
 use crate::replicated::trust::Sha256;
 
@@ -51,6 +52,12 @@ pub enum VolumeChange {
         as_of: LogIndex,
         found: FoundSnapshots,
     },
+    /// The same for its replica.
+    ReplicaFound {
+        vm: VmId,
+        as_of: LogIndex,
+        found: FoundReplica,
+    },
     /// Creates a VM from kept files, with the snapshots that were found beside them.
     RecoverVm {
         vm: Box<NewVm>,
@@ -58,5 +65,10 @@ pub enum VolumeChange {
         reverts_to: Option<SnapshotId>,
         revert_begun: bool,
         resumes_from: Option<SnapshotId>,
+        /// Whether its snapshots follow in reports, as after a restore.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        awaits_reports: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        replica: Option<Box<StoredReplica>>,
     },
 }

@@ -121,13 +121,17 @@ levels! {
         ImageChecked { token, fault } = FILE_RECORDS,
         ForgetMap { disk } = FILE_RECORDS,
         SnapshotsFound { vm, as_of, found } = FILE_RECORDS,
-        RecoverVm { vm, snapshots, reverts_to, revert_begun, resumes_from } = FILE_RECORDS,
+        ReplicaFound { vm, as_of, found } = SAFE_DEFAULTS,
+        RecoverVm {
+            vm, snapshots, reverts_to, revert_begun, resumes_from,
+            awaits_reports = SAFE_DEFAULTS, replica = SAFE_DEFAULTS,
+        } = FILE_RECORDS,
     }
     struct VolumeServers = VOLUME_SERVERS { fsid, nodes }
     struct HostDaemons = VOLUME_SERVERS { monitors, managers, osds }
     struct HostedOsd = VOLUME_SERVERS { crush_host, memory_target_mib }
     struct NooutFlag = VOLUME_SERVERS { fsid, crush_host, node }
-    struct FoundSnapshots = FILE_RECORDS { snapshots, reverts_to, revert_begun, is_unclaimed }
+    struct FoundSnapshots = FILE_RECORDS { snapshots, reverts_to, revert_begun, is_unclaimed, names = SAFE_DEFAULTS }
     enum ImageFault { Missing = FILE_RECORDS, Damaged = FILE_RECORDS }
     struct DiskChanges = COMPARED_RECORDS { added, removed }
     enum PreparationStep {

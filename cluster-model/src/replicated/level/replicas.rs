@@ -4,9 +4,10 @@ use super::table::levels;
 use crate::feature_levels::*;
 use crate::replicated::command::replicas::{ReplicaChange, ReplicaCommand, ReplicaStep};
 use crate::replicated::state::replicas::{
-    Handover, PassMethod, PassPosition, PeerRole, PointKind, ReplicaOptions, ReplicaReport,
-    ReplicaSnapshot, SiteRole,
+    Handover, PassMethod, PassPosition, PeerRole, PointKind, PointRetention, ReplicaOptions,
+    ReplicaReport, ReplicaSnapshot, SiteRole,
 };
+use crate::replicated::state::{ClaimBasis, Definition, FoundReplica, PeerPrimary, StoredReplica};
 
 levels! {
     enum ReplicaCommand {
@@ -52,5 +53,18 @@ levels! {
         Capture(pass) = REPLICAS,
         Point { id, kind, created_at_ms } = REPLICAS,
     }
+    struct StoredReplica = SAFE_DEFAULTS {
+        id, target, is_first_site, role, allows_stop, options, retention, must_keep, point_at_ms, birth,
+    }
+    struct PointRetention = SAFE_DEFAULTS { count, every_s, space_bytes }
+    struct Definition = SAFE_DEFAULTS { spec, disks }
+    enum FoundReplica {
+        Record(stored) = SAFE_DEFAULTS,
+        Hardware { points, definition } = SAFE_DEFAULTS,
+        Deleted = SAFE_DEFAULTS,
+        Unknown = SAFE_DEFAULTS,
+    }
+    struct PeerPrimary = SAFE_DEFAULTS { vm, basis }
+    enum ClaimBasis { Term { replica, term } = SAFE_DEFAULTS, RunningCopy = SAFE_DEFAULTS, Copy = SAFE_DEFAULTS }
     enum PointKind { Latest = REPLICAS, Retained = REPLICAS, Unreplicated = REPLICAS, Unverified = REPLICAS }
 }

@@ -180,7 +180,7 @@ levels! {
     }
     struct Prepared = REMOTES { expects, reserved, ticket, node, address, copied }
     struct MoveKey = REMOTES { epoch, migration }
-    struct Received = REMOTES { vms, last_token }
+    struct Received = REMOTES { vms, last_token, primaries = SAFE_DEFAULTS }
     struct Offer = REMOTES {
         key, level, last_token, token, target, transport, node, is_live, name, birth, spec, pending,
         disks, snapshots, volumes, images, cpu, qemu_cpu, qemu_cpu_extras, generation, reverts_to,

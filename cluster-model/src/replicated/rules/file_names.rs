@@ -24,6 +24,13 @@ pub fn shared_file(disks: &[Disk]) -> Option<&Disk> {
         .find(|disk| !seen.insert((disk.volume, &disk.path)))
 }
 
+/// The token and the entry under which a snapshot's file was requested, which order such files even across recoveries.
+pub(crate) fn snapshot_file_age(file: &str) -> Option<(u32, u64)> {
+    let (_, suffix) = file.strip_suffix(".snap")?.rsplit_once(".s")?;
+    let (entry, token) = suffix.split_once("-t")?;
+    Some((token.parse().ok()?, entry.parse().ok()?))
+}
+
 /// Whether `file` is named like a snapshot file of the disk at `disk` on the same volume. For tools that have no log.
 pub fn is_snapshot_file_of(file: &str, disk: &str) -> bool {
     let Some((stem, _)) = file

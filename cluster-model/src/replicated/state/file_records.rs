@@ -47,9 +47,9 @@ pub enum Contents {
 pub struct SnapshotHistory {
     /// The VM's disks. The volume IDs are those of the cluster that wrote the definition.
     pub(crate) disks: Vec<(VolumeId, String)>,
-    /// The newest snapshots, as far back as none is being taken or deleted.
+    /// The snapshots with contents. Those that are being taken, or serve one copy, count as deleted.
     pub(crate) snapshots: Vec<Snapshot>,
-    /// The number of its snapshots, including those that are not listed.
+    /// The number of snapshots that are not deleted. Release 0.3.0 listed only the newest of them.
     pub(crate) count: usize,
     /// The files of its other snapshots and of its change trackers.
     pub(crate) other_files: BTreeSet<String>,

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Disk, Snapshot, Vm, VmUuid};
-use crate::ids::{LogIndex, SnapshotId, Token, VmId, VolumeId};
+use super::replicas::PassId;
+use super::{Definition, Disk, MergeStage, RoleDoubt, Snapshot, StoredReplica, Vm, VmUuid};
+use crate::ids::{LogIndex, Name, SnapshotId, Token, VmId, VolumeId};
 use crate::text::text;
 
 /// The state of a record that is not yet known to describe the VM's files.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleRecord {
     /// The entry that marked the record. An earlier listing proves nothing.
     pub(crate) since: LogIndex,
@@ -32,6 +33,9 @@ pub struct StaleRecord {
     /// Whether a stored definition has a pending revert that the record lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_revert: bool,
+    /// Set while another cluster may run the VM, until an administrator accepts the disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) role_doubt: Option<RoleDoubt>,
 }
 
 impl StaleRecord {
@@ -41,22 +45,67 @@ impl StaleRecord {
     }
 }
 
-/// The evidence about the snapshots of a recovered VM.
+/// The evidence about the snapshots and the replica of a recovered VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotSearch {
     /// The files that the recovered log was deleting. A definition that lags still lists them.
     pub(crate) deleted: BTreeSet<String>,
     pub(crate) found: BTreeMap<VolumeId, FoundSnapshots>,
+    /// The snapshots that should return: those of the record, until a definition lists them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) names: BTreeSet<Name>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replica: Option<Box<StoredReplica>>,
+    /// The hardware of that replica's points.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hardware: Vec<(BTreeSet<PassId>, Definition)>,
+    /// Holds the VM unless a definition has a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) role_doubt: Option<RoleDoubt>,
 }
 
 /// The snapshots in a VM's definition on one volume, as far as the files on that volume confirm them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundSnapshots {
+    /// From level 6, a long list takes several reports.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) reverts_to: Option<SnapshotId>,
     pub(crate) revert_begun: bool,
     /// Whether no owner can have completed the revert since.
     pub(crate) is_unclaimed: bool,
+    /// The names of all snapshots in the definition, including those that the files refute.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) names: BTreeSet<Name>,
+}
+
+impl Snapshot {
+    /// Whether a user or a replica keeps it, so that a recovery must return or name it.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.keeps == super::SnapshotKind::Contents
+            && self.taken
+            && !self.temporary
+            && !self.deleted
+    }
+
+    /// Makes a found snapshot one that only older ones are read through.
+    ///
+    /// Its merge starts again from the first stage, and skips the blocks that it has copied before. It must never be
+    /// written, because that merge may have shortened its files.
+    pub(crate) fn resume_merge(&mut self) {
+        (self.taken, self.temporary, self.deleted) = (true, true, true);
+        (self.memory, self.merge) = (None, Some(MergeStage::Retired));
+    }
+}
+
+/// Returns the names that none of the recovered snapshots has.
+pub(crate) fn names_of_lost(names: &BTreeSet<Name>, recovered: &[Snapshot]) -> Vec<String> {
+    let is_lost = |name: &&Name| {
+        !recovered
+            .iter()
+            .any(|it| it.is_lasting() && it.name == **name)
+    };
+    let lost = names.iter().filter(is_lost);
+    lost.map(ToString::to_string).collect()
 }
 
 /// The differences between a record's disks and the definition on the storage. Each disk is named `VOLUME:FILE`.
@@ -124,15 +173,34 @@ impl Vm {
     pub fn is_held(&self) -> bool {
         let stale = self.stale.as_ref();
         self.held.is_some()
-            || stale.is_some_and(|stale| !stale.changes.is_empty() || stale.has_lost_revert())
+            || stale.is_some_and(|stale| {
+                !stale.changes.is_empty() || stale.role_doubt.is_some() || stale.has_lost_revert()
+            })
     }
 
-    /// Describes how the disks in the definition on the storage differ from the record's, and what to do about it.
+    /// Whether a scan has created the record from the stored definition, and still awaits the rest of it.
+    pub fn is_recreated(&self) -> bool {
+        self.stale
+            .as_ref()
+            .is_some_and(|it| it.since.0 == self.id.0)
+    }
+
+    /// Names the snapshots that a recovery has lost, in as many events as they need.
+    pub(crate) fn describe_lost(&self, names: &[String]) -> Vec<String> {
+        /// The longest names of this number fit into an event.
+        const NAMES_MAX: usize = 24;
+        let describe =
+            |names: &[String]| text!(SnapshotsLost, vm = self.name, names = names.join(", "));
+        names.chunks(NAMES_MAX).map(describe).collect()
+    }
+
+    /// Describes why the record's disks may not be the VM's current ones, and what to do about it.
     pub fn disk_mismatch(&self) -> Option<String> {
         let stale = self.stale.as_ref()?;
         let (changes, vm) = (&stale.changes, &self.name);
         if changes.is_empty() {
-            return stale.has_lost_revert().then(|| text!(RevertLost, vm));
+            let doubt = stale.role_doubt.as_ref().map(|it| it.advice(self));
+            return doubt.or_else(|| stale.has_lost_revert().then(|| text!(RevertLost, vm)));
         }
         let list = |disks: &BTreeSet<String>| Vec::from_iter(disks.iter().cloned()).join(", ");
         let is_removed = |disk: &Disk| {

@@ -48,6 +48,22 @@ messages! {
     // apply/replicas/receiving.rs
     ReplicaAccepted(name, cluster) "{name} was created as the replica of a VM in {cluster}"
 
+    // apply/replicas/recovery.rs, state/stored_replicas.rs, storage/stored_history.rs
+    ReplicaOutdated(name, volume)
+        "the record of the replica {name} was removed, because its disks have changed since; to recreate it with its points: clusterctl cluster recover --scan {volume}"
+    RoleUnknown(vm)
+        "its volume holds replicas, and its definition does not say whether it is one. Check that no other cluster runs it. A replica's disks are consistent only at its points, so revert a replica to its newest one: clusterctl vm snapshot list {vm}. Then run: clusterctl vm set {vm} --accept-disks"
+    FormerReplicaRestored(vm)
+        "it was a replica until after the backup, and its NICs are connected as they were then. Check that no other cluster runs it, and run: clusterctl vm set {vm} --accept-disks"
+    PrimaryElsewhere(vm, cluster)
+        "{cluster} has taken it over. To make this copy the replica: clusterctl replica set {vm} --allow-stop. To run both: clusterctl vm set {vm} --accept-disks"
+    CopyElsewhere(vm, cluster)
+        "{cluster} has a copy that may be newer and running. To use this one anyway, revert it to its newest point if it was the replica (clusterctl vm snapshot list {vm}), and run: clusterctl vm set {vm} --accept-disks"
+    MayBeReplica(vm)
+        "{vm} is held, because it may be the replica of a VM in another cluster. A replica's disks are consistent only at its points, so revert it to its newest one before you start it: clusterctl vm snapshot list {vm}"
+    ReplicaNeedsUpgrade(vm)
+        "{vm} may be replicated, and this cluster cannot record that yet; scan again after: clusterctl cluster upgrade finalize"
+
     // apply/replicas/roles.rs
     FailedOver(name, cluster, point) "{name} takes over from {cluster}, and starts from {point}"
     TookOver(name, cluster) "{cluster} has handed {name} over to this cluster"

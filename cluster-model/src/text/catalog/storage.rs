@@ -257,6 +257,12 @@ messages! {
         "the cluster's record is outdated, because the VM has since been deleted or has moved to another cluster. To remove the record, run: clusterctl vm delete {vm} --keep-disks. To use the files that it left behind, run: clusterctl vm set {vm} --accept-disks"
     RevertLost(vm)
         "a snapshot revert was pending before the cluster was recovered and cannot be resumed, so the disks may be partly reverted. To use them, revert again or restore a backup, first run: clusterctl vm stop {vm} && clusterctl vm set {vm} --accept-disks"
+    RevertUnrecoverable(vm)
+        "{vm} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create NAME --disk VOLUME:existing:FILE"
+    SnapshotsLost(vm, names)
+        "these snapshots or points of {vm} did not return, because they were deleted, or their files are missing or outdated: {names}"
+    KeptFileUnchecked(path, volume)
+        "the record of {path} may be older than the file, and no node has compared it with volume {volume} yet; check that a node reaches the volume: clusterctl volume list"
     SnapshotsRecovered(vm, snapshots) "recovered {snapshots} of {vm} from its volumes"
     HeldUnfencedAndOutdated(vm, mismatch)
         "{vm} is on a volume of fence class none, so first make sure that it runs on no old host. Also, {mismatch}"

@@ -72,9 +72,12 @@ impl AdminService {
     }
 
     /// Waits for the purged files whose names these disks ask for, so that a script can replace a VM at once.
+    /// Also waits for the comparison of the kept files among them.
     pub(in crate::admin) async fn await_names(&self, disks: &[DiskSpec]) {
         let mut states = self.backend.state();
-        let free = states.wait_for(|state| !trash::awaits_name(state, disks));
+        let free = states.wait_for(|state| {
+            !trash::awaits_name(state, disks) && state.attachment_wait(disks).is_none()
+        });
         let _ = tokio::time::timeout(DELETION_TIMEOUT, free).await;
     }
 }

@@ -78,6 +78,7 @@ impl AdminService {
             consent::keep_disks(vm.name.as_str(), &stored.disks, &written.disks)?;
         }
         let (mut spec, disks) = self.wanted(principal, (&state, vm), written, &change)?;
+        self.await_names(&disks).await;
         let state = self
             .state_for_redefinition((&state, vm), (&spec, &disks))
             .await;

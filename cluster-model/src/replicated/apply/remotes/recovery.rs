@@ -2,7 +2,7 @@
 //!
 //! After a disaster recovery, the state may list a VM that now runs in a peer. So every VM is *held*, which blocks its
 //! start, until all peers have reported the VMs that they received. A VM that arrived there under a newer fencing token
-//! than the recovered one is removed here.
+//! than the recovered one is removed here, and one whose primary is there stays held.
 //!
 //! Each recovery begins a new *epoch*, which distinguishes new moves and reports from those of the lost log.
 
@@ -71,6 +71,12 @@ impl ClusterState {
         received: &Received,
     ) -> Applied {
         if !self.paired(cluster)?.must_ask || epoch != self.remotes.epoch {
+            return Ok(Outcome::Nothing);
+        }
+        if let Some(primaries) = &received.primaries {
+            for claim in primaries {
+                self.hold_claimed(entry, cluster, *claim);
+            }
             return Ok(Outcome::Nothing);
         }
         self.check_foreign_token(received.last_token)?;

@@ -72,9 +72,13 @@ impl ClusterState {
     ) -> Applied {
         for report in reports {
             if let Some((vm, replica)) = self.replica_with(cluster, report.id) {
+                let is_first = replica.peer.is_none();
                 let (vm, after) = (vm.id, replica.after(report));
                 *self.replica_mut(vm)? = after;
                 self.follow_peer(entry, vm)?;
+                if is_first {
+                    self.hold_disputed(entry, vm);
+                }
             }
         }
         for id in missing {
@@ -227,6 +231,7 @@ impl ClusterState {
             self.atomically(|state| state.keep_own_disks(entry, vm, kind))?;
         }
         self.replica_mut(vm)?.recorded = Some((revision, volume));
+        self.vm_mut(vm)?.review_claim();
         // An entry numbers only one snapshot, so a takeover with its tracker waits for the next report.
         match self.vm(vm)?.snapshot(SnapshotId::of(entry.index)) {
             Some(_) => Ok(()),

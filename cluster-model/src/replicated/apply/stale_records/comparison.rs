@@ -77,7 +77,9 @@ impl ClusterState {
             created.extend(found.map(|it| it.map_path(path)));
         }
         let unclaimed = vms.clone().filter(|vm| is_unclaimed(vm, volume, listing));
-        let changed = vms.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
+        // A scan has taken the disks from the definition, whose volumes may have other UUIDs by now.
+        let restored = vms.filter(|vm| !vm.is_recreated());
+        let changed = restored.map(|vm| (vm.id, self.disk_changes(vm, volume, listing)));
         Comparison {
             as_of: self.applied,
             created,

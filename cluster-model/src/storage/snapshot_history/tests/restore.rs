@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::replicated::state::{ListedFiles, SnapshotHistory, VolumeListing};
+use crate::storage::stored_history::{FoundFiles, StoredHistory};
 use crate::testing::{World, disk, name, spec};
 use crate::{
     ClusterState, Command, Desired, DiskSpec, NodeId, SnapshotChange, SnapshotKind, Vm, VmId,
@@ -72,11 +73,15 @@ impl Scene {
         world.recover();
         for (&volume, files) in &self.files {
             assert!(world.vm(self.vm).snapshots.is_empty());
-            if let Some(history) = self.defined.get(&volume).and_then(SnapshotHistory::of) {
-                let listed = BTreeMap::from([(volume, files.clone())]);
-                for change in history.reports(&world.state, world.vm(self.vm), volume, &listed) {
-                    world.done(Command::Volume { volume, change });
-                }
+            let history = StoredHistory {
+                snapshots: self.defined.get(&volume).and_then(SnapshotHistory::of),
+                role: None,
+            };
+            let listed = BTreeMap::from([(volume, files.clone())]);
+            let found = FoundFiles::new(&world.state, volume, listed, BTreeMap::new());
+            for report in history.reports(&world.state, world.vm(self.vm), &found) {
+                assert!(crate::json::encode(&report).unwrap().len() < 31 << 10);
+                world.done(report);
             }
             let listing = VolumeListing {
                 files: files.clone(),
@@ -84,8 +89,21 @@ impl Scene {
             };
             world.done(world.state.compare_volume(volume, &listing));
         }
-        let snapshots = world.vm(self.vm).snapshots.iter();
+        let snapshots = world.vm(self.vm).snapshots.iter().filter(|it| !it.deleted);
         snapshots.map(|it| it.name.as_str()).collect()
+    }
+
+    /// The names in the warnings about lost snapshots.
+    fn lost(&self) -> String {
+        let events = self.world.state.events.iter();
+        let warnings = events.filter(|it| it.kind == "vm.snapshots-lost");
+        let names = warnings.map(|it| {
+            crate::worded(&it.detail)
+                .rsplit(' ')
+                .next()
+                .map(str::to_owned)
+        });
+        names.flatten().collect()
     }
 
     fn has_lost_revert(&self) -> bool {
@@ -146,7 +164,83 @@ fn lagging_definition_does_not_undo_a_deletion() {
     let change = SnapshotChange::Delete { snapshot };
     scene.world.done(Command::Snapshot { vm, change });
     scene.backup = scene.world.state.clone();
-    assert_eq!(scene.restore(), "");
+    assert_eq!(scene.restore(), "a");
+}
+
+#[test]
+fn snapshots_return_from_behind_one_that_is_deleted_or_being_taken() {
+    let changes: [fn(&mut crate::Snapshot); 3] = [
+        |it| it.deleted = true,
+        |it| it.temporary = true,
+        |it| it.taken = false,
+    ];
+    for (change, level) in changes.into_iter().flat_map(|it| [(it, 5), (it, 6)]) {
+        let mut scene = Scene::new(false);
+        scene.backup.level = level;
+        for vm in scene.defined.values_mut() {
+            change(&mut vm.snapshots[1]);
+        }
+        assert_eq!((scene.restore(), scene.lost()), ("a".into(), String::new()));
+        let vm = scene.world.vm(scene.vm);
+        assert_eq!(vm.read_through(vm.snapshots[0].id).unwrap().len(), 2);
+        assert_eq!(vm.kept_up(), [vm.snapshots[0].id]);
+    }
+}
+
+#[test]
+fn a_merge_may_have_ended_on_one_volume() {
+    let mut scene = Scene::new(false);
+    for vm in scene.defined.values_mut() {
+        vm.snapshots[1].deleted = true;
+    }
+    let path = scene.defined[&scene.other].snapshots[1].files[1]
+        .path
+        .clone();
+    scene.other_files().remove(&path);
+    assert_eq!(scene.restore(), "a");
+    assert_eq!(scene.world.vm(scene.vm).snapshots.len(), 1);
+}
+
+#[test]
+fn a_long_history_takes_several_reports() {
+    let mut scene = Scene::new(false);
+    let mut lost = scene.defined[&scene.other].clone();
+    for number in 100..220 {
+        let mut snapshot = lost.snapshots[0].clone();
+        (snapshot.id, snapshot.name) = (crate::SnapshotId(number), name(&format!("s{number}")));
+        snapshot.description = "x".repeat(500);
+        for file in &mut snapshot.files {
+            file.path = format!("{number}-{}", file.path);
+            let listed = scene.files.get_mut(&file.volume).unwrap();
+            listed.insert(file.path.clone(), (file.size_bytes, lost.ownership.token));
+        }
+        lost.snapshots.push(snapshot);
+    }
+    for vm in scene.defined.values_mut() {
+        vm.clone_from(&lost);
+    }
+    let names: String = lost.snapshots.iter().map(|it| it.name.as_str()).collect();
+    assert_eq!(scene.restore(), names);
+    let files = scene.world.vm(scene.vm).files();
+    let ids: std::collections::BTreeSet<_> = files.map(|it| it.id).collect();
+    assert_eq!(ids.len(), lost.files().count());
+}
+
+#[test]
+fn a_warning_names_each_snapshot_that_does_not_return() {
+    for level in [5, 6] {
+        let mut scene = Scene::new(false);
+        scene.backup.level = level;
+        let path = scene.defined[&scene.other].snapshots[0].files[1]
+            .path
+            .clone();
+        scene.other_files().remove(&path);
+        assert_eq!((scene.restore(), scene.lost()), ("b".into(), "a".into()));
+    }
+    // Without a definition, the restored record has the only names.
+    let mut scene = Scene::new(false);
+    scene.defined.clear();
+    assert_eq!((scene.restore(), scene.lost()), (String::new(), "a".into()));
 }
 
 #[test]

@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cluster_model::replicated::command::VolumeChange;
 use cluster_model::replicated::level::FILE_RECORDS;
 use cluster_model::replicated::level::{BLANK_TEST_DISKS, IDENTITY};
 use cluster_model::replicated::state::{
     DefinedDisk, ListedFiles, SnapshotHistory, TrashOrigin, VolumeListing,
 };
 use cluster_model::storage::owner::OwnerRecord;
-use cluster_model::{ClusterState, Leftover, Name, Token, Vm, Volume};
+use cluster_model::storage::stored_history::{DefinedRole, FoundFiles, StoredHistory};
+use cluster_model::{ClusterState, Command, Leftover, Name, Token, Vm, Volume};
 use proto::admin::vm_spec::Boot;
 use proto::admin::{VmDefinition, VmSpec, VolumeFile};
 use proto::broker::ListDisksRequest;
@@ -27,6 +27,7 @@ use crate::admin::vm::spec;
 use crate::host::broker::{self, Broker};
 use crate::host::definitions;
 use crate::host::volume_files::VolumeFiles;
+use crate::replica::role_file;
 
 /// The definitions on one volume, by file name.
 pub type Definitions = BTreeMap<String, Stored>;
@@ -48,6 +49,9 @@ pub struct Stored {
     superseded: Option<Superseded>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     snapshots: Option<SnapshotHistory>,
+    /// Absent below level 5, and in the definitions of release 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    role: Option<DefinedRole>,
 }
 
 /// The fate of a VM whose files on this volume went to the trash.
@@ -71,6 +75,7 @@ impl Stored {
             owner: state.next_owner_record(vm, volume, None),
             superseded: None,
             snapshots: SnapshotHistory::of(vm).filter(|_| state.level >= FILE_RECORDS),
+            role: (state.level >= FILE_RECORDS).then(|| DefinedRole::of(state, vm)),
             volumes: volumes
                 .map(|volume| (volume.name.to_string(), volume.uuid.clone()))
                 .collect(),
@@ -81,9 +86,12 @@ impl Stored {
         }
     }
 
-    /// A VM that was deleted or has moved left no snapshots here.
-    pub(super) fn into_snapshots(self) -> Option<SnapshotHistory> {
-        self.snapshots.filter(|_| self.superseded.is_none())
+    /// A VM that was deleted or has moved left no snapshots and no replica here.
+    pub(super) fn history(&self) -> Option<StoredHistory> {
+        self.superseded.is_none().then(|| StoredHistory {
+            snapshots: self.snapshots.clone(),
+            role: self.role.clone(),
+        })
     }
 
     fn volume<'s>(&self, state: &'s ClusterState, name: &str) -> Option<&'s Volume> {
@@ -394,28 +402,28 @@ pub(super) fn preserve_newer(state: &ClusterState, stored: &Definitions, wanted:
 }
 
 /// Reads a volume's disk files and definitions, for the comparison with stale records. Also returns the reports of
-/// snapshots that must precede it.
+/// snapshots and replicas that must precede it.
 pub async fn listing(
     broker: &Broker,
     state: &ClusterState,
     volume: &Volume,
-) -> io::Result<(VolumeListing, Vec<VolumeChange>)> {
+) -> io::Result<(VolumeListing, Vec<Command>)> {
     let files = listed_files(broker, state, volume).await?;
-    let stored: Definitions =
-        definitions::read_all(&VolumeFiles::new(broker, state, volume)).await?;
+    let private = VolumeFiles::new(broker, state, volume);
+    let stored: Definitions = definitions::read_all(&private).await?;
+    let roles = role_file::revisions(&private).await?;
     let definitions = stored.iter().filter_map(|(name, definition)| {
         let uuid = name.strip_suffix(".json")?.parse().ok()?;
         Some((uuid, definition.disks()))
     });
     let listed = BTreeMap::from([(volume.id, files.clone())]);
-    let reports = state.vms.records().filter_map(|vm| {
+    let found = FoundFiles::new(state, volume.id, listed, roles);
+    let stale = state.vms.records().filter(|vm| vm.stale.is_some());
+    let reports = stale.filter_map(|vm| {
         let definition = stored.get(&definitions::file_name(vm.uuid()))?;
-        let is_foreign = definition.is_foreign(state, volume);
-        let history = definition
-            .clone()
-            .into_snapshots()
-            .filter(|_| !is_foreign)?;
-        Some(history.reports(state, vm, volume.id, &listed))
+        let is_own = vm.is_recreated() || !definition.is_foreign(state, volume);
+        let history = definition.history().filter(|_| is_own)?;
+        Some(history.reports(state, vm, &found))
     });
     let listing = VolumeListing {
         files,

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
-use cluster_model::{
-    ClusterState, Command, Liveness, LogIndex, NodeId, NodeRole, Volume, VolumeId,
-};
+use cluster_model::{ClusterState, Liveness, LogIndex, NodeId, NodeRole, Volume, VolumeId};
 use futures::future::join_all;
 
 use super::definition_files::{self, Definitions};
@@ -74,16 +72,11 @@ pub async fn measure(node: NodeHandle) {
 }
 
 async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) -> io::Result<()> {
-    let (listing, snapshots) =
-        definition_files::listing(&member.host.broker, state, volume).await?;
+    let (listing, reports) = definition_files::listing(&member.host.broker, state, volume).await?;
     let files = VolumeFiles::new(&member.host.broker, state, volume);
     let records = file_records::read_all(&files, Default::default()).await?;
-    for change in snapshots {
-        let volume = volume.id;
-        let proposed = member
-            .log
-            .propose_own(Command::Volume { volume, change })
-            .await;
+    for report in reports {
+        let proposed = member.log.propose_own(report).await;
         proposed.map_err(|error| io::Error::other(error.to_string()))?;
     }
     let report = state.compare_with_records(volume.id, &listing, &records);

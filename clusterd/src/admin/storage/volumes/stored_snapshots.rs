@@ -1,4 +1,4 @@
-//! Gives a VM that is recreated from its stored definition the snapshots that are still beside its disks.
+//! Gives a VM that is recreated from its stored definition its replica, and the snapshots that are beside its disks.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use cluster_model::access::Role;
 use cluster_model::operations::NewVm;
 use cluster_model::replicated::command::VolumeChange;
 use cluster_model::replicated::level::FILE_RECORDS;
+use cluster_model::storage::stored_history::FoundFiles;
 use cluster_model::{Command, DiskSource, Token};
 use proto::admin::{VmCreateRequest, VmReply};
 use tonic::{Code, Status};
@@ -18,6 +19,7 @@ use crate::admin::principal::Principal;
 use crate::admin::service::ChangeRequest;
 use crate::host::definitions;
 use crate::host::volume_files::VolumeFiles;
+use crate::replica::role_file;
 
 impl AdminService {
     /// Only those who may adopt files get snapshots, because those consist of files too.
@@ -57,7 +59,7 @@ impl AdminService {
         ))
     }
 
-    /// Returns the command unchanged, unless it creates a VM whose stored definition has snapshots.
+    /// Returns the command unchanged, unless it creates a VM whose stored definition has snapshots or a replica.
     pub(in crate::admin) async fn with_stored_snapshots(
         &self,
         change: &ChangeRequest<'_>,
@@ -89,19 +91,16 @@ impl AdminService {
         if !first.reaches(self.here()?.1) {
             return Ok(command);
         }
-        let stored = definitions::read::<Stored>(
-            &VolumeFiles::new(&broker, &state, first),
-            &definitions::file_name(uuid),
-        )
-        .await;
-        let Some(history) = stored
-            .map_err(|error| unreadable(first, &error))?
-            .and_then(Stored::into_snapshots)
-        else {
+        let private = VolumeFiles::new(&broker, &state, first);
+        let stored = definitions::read::<Stored>(&private, &definitions::file_name(uuid)).await;
+        let stored = stored.map_err(|error| unreadable(first, &error))?;
+        let Some(history) = stored.as_ref().and_then(Stored::history) else {
             return Ok(command);
         };
+        let roles = role_file::revisions(&private).await;
+        let roles = roles.map_err(|error| unreadable(first, &error))?;
         let mut files = BTreeMap::new();
-        for volume in &volumes {
+        for volume in volumes.iter().filter(|_| history.snapshots.is_some()) {
             let listed = listed_files(&broker, &state, volume).await;
             files.insert(
                 volume.id,
@@ -117,34 +116,23 @@ impl AdminService {
                 desired,
             },
         );
-        let Some(recovery) = history.recovery(&state, &vm, &files) else {
-            let message = format!(
-                "{} was being reverted to a snapshot whose files are missing or outdated; restore it from a backup, or use its disks as they are: clusterctl vm create NAME --disk VOLUME:existing:FILE",
-                vm.name
-            );
-            return Err(status(Code::FailedPrecondition, "E-SNAPSHOT", message));
-        };
-        if let VolumeChange::RecoverVm { snapshots, .. } = &recovery {
-            if snapshots.len() < history.count() {
-                let warning = format!(
-                    "{} keeps only {} of its snapshots, because the files of the others are missing or outdated",
-                    vm.name,
-                    snapshots.len()
-                );
-                change.principal.warning.get_or_init(|| warning);
-            }
-            // The log of a new cluster can be too short to number them, and is padded with reports about no image.
-            for _ in state.applied.0..snapshots.len() as u64 {
-                let change = VolumeChange::ImageChecked {
-                    token: Token::NONE,
-                    fault: None,
-                };
-                self.report(Command::Volume { volume, change }).await;
-            }
+        let found = FoundFiles::new(&state, volume, files, roles);
+        let recreation = history.recreation(&state, &vm, &found);
+        let recreation =
+            recreation.map_err(|why| status(Code::FailedPrecondition, "E-SNAPSHOT", why))?;
+        if let Some(warning) = recreation.warning {
+            change.principal.warning.get_or_init(|| warning);
         }
-        Ok(Command::Volume {
-            volume,
-            change: recovery,
-        })
+        // The log of a new cluster can be too short to number the snapshots, and is padded with reports about no image.
+        for _ in state.applied.0..recreation.snapshots as u64 {
+            let change = VolumeChange::ImageChecked {
+                token: Token::NONE,
+                fault: None,
+            };
+            self.report(Command::Volume { volume, change }).await;
+        }
+        Ok(recreation
+            .change
+            .map_or(command, |change| Command::Volume { volume, change }))
     }
 }

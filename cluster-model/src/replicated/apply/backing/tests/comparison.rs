@@ -139,3 +139,30 @@ fn recovery_forgets_the_deleted_map_of_a_completed_fill() {
         }
     }
 }
+
+#[test]
+fn kept_disk_is_attached_only_after_the_comparison() {
+    for level in [5, 6] {
+        let mut world = world_with_image();
+        let vm = stopped(&mut world, linked());
+        let (since, keep_disks) = (world.vm(vm).disks[0].since, true);
+        world.done(Command::DeleteVm { vm, keep_disks });
+        world.state.level = level;
+        world.recover();
+        let attach = create_with(pc(|_| {}), DiskSource::Existing);
+        let refused = world.state.may_write(&attach).unwrap_err().to_string();
+        assert!(refused.contains("no node has compared it"), "{refused}");
+        if level == 6 {
+            assert_refused(&mut world, attach, "no node has compared it");
+        }
+        // The lost log has completed the disk, and deleted its map.
+        recover(
+            &mut world,
+            since,
+            None,
+            Some(record_of(since, Contents::Complete)),
+        );
+        let vm = create(&mut world, DiskSource::Existing);
+        assert!(!is_backed(&world, vm));
+    }
+}
