@@ -63,7 +63,7 @@ test("a retained file is deleted past the trash", async ({ admin: page, cluster 
   await cluster.createVm("detached");
   const path = (await cluster.vm("detached")).spec.disks[0]?.path ?? "";
   await cluster.ctl("vm", "delete", "detached", "--keep-disks", "--yes");
-  await page.goto("/#/storage/vol-a");
+  await page.goto("/#/storage/volumes/vol-a");
   await button(rowOf(page, "Files", path), "Delete").click();
   const dialog = page.getByRole("dialog");
   await field(dialog, "Delete permanently").check();
