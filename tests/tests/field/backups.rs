@@ -91,6 +91,28 @@ async fn schedule_backs_up_or_raises_an_alert() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_copy_joins_no_schedule_beside_its_original() -> anyhow::Result<()> {
+    let cluster = one_node().await?;
+    stopped_vm(&cluster, "db").await?;
+    let (backup, _) = back_up(&cluster).await?;
+    let schedule = "backup schedule set all --all-vms --to-volume vol-a --keep-last 1 --at";
+    cluster
+        .does(&format!("{schedule} {}", distant_time()))
+        .await?;
+    let restore = format!("vm restore {backup} --from-volume vol-a --name copy --no-start");
+    cluster.does(&restore).await?;
+    let only_covers = async |vm: &str| {
+        let listed = json(&cluster, "backup schedule list").await?;
+        let results = &listed[0]["results"];
+        ensure!(results[0]["vm"] == vm && results[1].is_null(), "{listed}");
+        Ok(())
+    };
+    only_covers("db").await?;
+    cluster.does("-y vm delete db").await?;
+    only_covers("copy").await
+}
+
 pub fn manifest_path(cluster: &TestCluster, backup: &str) -> std::path::PathBuf {
     let file = format!(".baton-vm-backups/db/{backup}.json");
     cluster.local.nfs_root().join(file)
