@@ -24,7 +24,9 @@ mod replicas;
 mod tests;
 
 pub use self::messages::{Load, Placement, Request, Response, SharedVolume, Status};
-pub use self::replicas::{PassOffer, PassPlan, ReplicaRequest, ReplicaResponse};
+pub use self::replicas::{
+    PassOffer, PassPlan, ReplicaRequest, ReplicaResponse, SlicePlan, SliceResult,
+};
 pub use crate::replicated::apply::remotes::printable;
 pub use crate::replicated::command::remote::{
     Decision, Offer, OfferedVolume, Prepared, Received, RemoteCommand,

@@ -19,12 +19,15 @@ pub mod protocol;
 pub mod sender;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod verification;
 
 pub use self::contacts::Contacts;
 pub use self::health::{ReplicaState, overdue};
-pub use crate::replicated::command::replicas::{ReplicaChange, ReplicaCommand, ReplicaStep};
+pub use crate::replicated::command::replicas::{
+    ReplicaChange, ReplicaCommand, ReplicaStep, SliceOutcome,
+};
 pub use crate::replicated::state::replicas::{
-    Handover, IncomingPass, OutgoingPass, PassId, PassMethod, PassPosition, PeerRole,
+    Handover, IncomingPass, Mismatch, OutgoingPass, PassId, PassMethod, PassPosition, PeerRole,
     PlannedSwitch, PointKind, PointRetention, Receiving, Replica, ReplicaId, ReplicaOptions,
-    ReplicaReport, ReplicaSnapshot, Sending, SiteRole,
+    ReplicaReport, ReplicaSnapshot, Sending, SiteRole, Verification,
 };

@@ -10,9 +10,9 @@ use host_util::failpoint;
 use proto::peer::remote_server::{Remote, RemoteServer};
 use proto::peer::replica_data_server::{ReplicaData, ReplicaDataServer};
 use proto::peer::{
-    MoveKey, PairReply, PairRequest, PrepareIncomingReply, PrepareIncomingRequest, ReadFileReply,
-    ReadFileRequest, RemoteIncomingRequest, RemoteMessage, SourceProgressReply, SumBlocksReply,
-    SumBlocksRequest, WritePassReply, WritePassRequest,
+    DigestSliceReply, DigestSliceRequest, MoveKey, PairReply, PairRequest, PrepareIncomingReply,
+    PrepareIncomingRequest, ReadFileReply, ReadFileRequest, RemoteIncomingRequest, RemoteMessage,
+    SourceProgressReply, SumBlocksReply, SumBlocksRequest, WritePassReply, WritePassRequest,
 };
 use proto::token::Secret;
 use tonic::service::Routes;
@@ -188,6 +188,7 @@ crate::grpc_methods::unary_service! {
     impl ReplicaData for RemoteService;
     sum(SumBlocksRequest) -> SumBlocksReply;
     write(WritePassRequest) -> WritePassReply;
+    digest(DigestSliceRequest) -> DigestSliceReply;
 }
 
 impl RemoteService {
@@ -209,6 +210,15 @@ impl RemoteService {
             .write(member, cluster, request.into_inner())
             .await?;
         Ok(Response::new(WritePassReply {}))
+    }
+
+    async fn digest(
+        &self,
+        request: Request<DigestSliceRequest>,
+    ) -> Result<Response<DigestSliceReply>, Status> {
+        let (member, cluster) = (self.member()?, cluster_of(&request)?);
+        let reply = self.replicas.digest(member, cluster, request.into_inner());
+        Ok(Response::new(reply.await?))
     }
 
     async fn pair(&self, request: Request<PairRequest>) -> Result<Response<PairReply>, Status> {

@@ -1,6 +1,7 @@
 //! Sends, receives and records the replicas that this node works on; [`cluster_model::replica`] makes the decisions.
 
 mod blocks;
+mod checksums;
 mod claim;
 mod contacts;
 mod differences;
@@ -8,6 +9,7 @@ mod error;
 mod pass;
 mod receiver;
 pub(crate) mod role_file;
+mod verifier;
 mod worker;
 
 use std::collections::BTreeMap;

@@ -69,6 +69,8 @@ const EDGES: &[&str] = &[
     "clusterd/src/remote_service.rs",
     "clusterd/src/replica/blocks.rs", // the broker's and the remote's streams of blocks
     "clusterd/src/replica/differences.rs",
+    "clusterd/src/replica/checksums.rs",
+    "clusterd/src/replica/verifier.rs",
     "clusterd/src/replica/pass.rs",
     "clusterd/src/replica/receiver.rs",
     "clusterd/src/trust/exchange.rs",

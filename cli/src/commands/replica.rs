@@ -2,6 +2,7 @@
 
 mod recovery;
 mod text;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -49,6 +50,10 @@ Examples:
         #[arg(long)]
         prune: bool,
     },
+    /// Compare all disks with the other cluster's now, and repair any difference in a new point.
+    ///
+    /// Works in either cluster. Exits with status 1 if there was a difference.
+    Verify(Selection),
     /// Start a disposable clone of a recovery point, with its NICs disconnected. Replication continues.
     Test(recovery::TestArgs),
     /// Shut VMs down, send their last changes, start them in the other cluster, and reverse the direction.
@@ -110,6 +115,9 @@ pub(crate) struct Sending {
     /// Send each VM's compressed data at up to this rate, such as 10MiB/s, or `off`.
     #[arg(long, value_name = "RATE", value_parser = bytes_s)]
     bandwidth: Option<u64>,
+    /// Compare all disks with the replica within this time, from 30s to 90d. A new replica has 7d.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    verify_every: Option<u32>,
     /// Let the other cluster stop the VM here after its failover. A new replica allows that.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_stop: Option<bool>,
@@ -156,6 +164,7 @@ impl Sending {
             quiesce: self.quiesce,
             bandwidth_max_bytes_s: self.bandwidth,
             allow_stop: self.allow_stop,
+            verify_every_s: self.verify_every,
         })
     }
 }
@@ -230,6 +239,7 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
                 }),
             )
         }
+        Command::Verify(selection) => verify::run(c, &mut connection, &selection).await,
         Command::Test(args) => recovery::test(c, &mut connection, args).await,
         Command::Switch(args) => recovery::switch(c, &mut connection, args).await,
         Command::Failover(args) => recovery::fail_over(c, &mut connection, args).await,

@@ -150,6 +150,7 @@ calls! {
     ReplicaList:      Viewer,   Look,    Reads;
     ReplicaTest:      Operator, Cluster, Changes;
     ReplicaSwitch:    Operator, Cluster, Changes;
+    ReplicaVerify:    Operator, Cluster, Changes;
     ReplicaFailover:  Admin,    Cluster, Changes;
 
     NetworkSet:      Admin,    Cluster, Changes;

@@ -201,7 +201,9 @@ impl ReplicaCommand {
                 Some(Call::ReplicaSwitch)
             }
             ReplicaCommand::FailOver { .. } => Some(Call::ReplicaFailover),
+            ReplicaCommand::Verify { .. } => Some(Call::ReplicaVerify),
             ReplicaCommand::AdvanceSwitch { .. }
+            | ReplicaCommand::Compared { .. }
             | ReplicaCommand::Heard { .. }
             | ReplicaCommand::Accept { .. }
             | ReplicaCommand::Define { .. }

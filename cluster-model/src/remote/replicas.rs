@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::LogIndex;
 use crate::replicated::command::remote::Offer;
+use crate::replicated::command::replicas::SliceOutcome;
 use crate::replicated::state::replicas::{
-    PassId, PassMethod, PassPosition, ReplicaId, ReplicaReport,
+    PassId, PassMethod, PassPosition, ReplicaId, ReplicaReport, Verification,
 };
 
 /// A request about replicas.
@@ -18,6 +19,10 @@ pub enum ReplicaRequest {
     Reports(Vec<ReplicaReport>),
     /// Begins or resumes a pass.
     Begin(Box<PassOffer>),
+    /// Asks for the next slice to verify. The offer names no pass.
+    Slice(Box<PassOffer>),
+    /// Reports the result of a slice.
+    Compared(SliceResult),
 }
 
 /// The primary's description of a pass.
@@ -48,6 +53,11 @@ pub enum ReplicaResponse {
     Complete {
         is_point: bool,
     },
+    Slice(SlicePlan),
+    /// The disks cannot be compared before another pass.
+    NeedsPass,
+    /// The result of a slice is recorded, or no longer matters.
+    Noted,
 }
 
 /// The receiver's instructions for a pass.
@@ -62,4 +72,28 @@ pub struct PassPlan {
     pub position: PassPosition,
     /// For each of the replica's disks, the index of the primary's; `None` if it has no such disk any more.
     pub sources: Vec<Option<u32>>,
+}
+
+/// The receiver's instructions for a slice.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SlicePlan {
+    /// The node that reads the replica.
+    pub address: String,
+    /// The entry that this node must have applied.
+    pub since: LogIndex,
+    /// The blocks that the tracker of this pass lists may differ.
+    pub base: PassId,
+    pub verification: Verification,
+    /// See [`PassPlan::sources`].
+    pub sources: Vec<Option<u32>>,
+}
+
+/// The result of a [`SlicePlan`].
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SliceResult {
+    pub replica: ReplicaId,
+    pub base: PassId,
+    /// Identifies the round.
+    pub began_at_ms: u64,
+    pub outcome: SliceOutcome,
 }

@@ -4,8 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PassMethod, PeerRole, Replica, ReplicaCommand, ReplicaId, ReplicaReport};
-use crate::feature_levels::REPLICAS;
+use super::{
+    PassMethod, PeerRole, Replica, ReplicaCommand, ReplicaId, ReplicaOptions, ReplicaReport,
+    Verification, verification,
+};
+use crate::feature_levels::{REPLICAS, SAFE_DEFAULTS};
 use crate::ids::{LogIndex, MigrationId, Token};
 use crate::remote::{
     MoveKey, Offer, PassOffer, PassPlan, Placement, ReplicaRequest, ReplicaResponse, Response,
@@ -76,6 +79,16 @@ pub fn rejection(state: &ClusterState, command: ReplicaCommand) -> Option<Reject
 
 /// This cluster's reports on the replicas that involve `cluster`.
 pub fn reports(state: &ClusterState, cluster: &str) -> Vec<ReplicaReport> {
+    let verification = |replica: &Replica| {
+        if replica.is_primary() {
+            Verification {
+                requested: replica.verification.requested,
+                ..Verification::default()
+            }
+        } else {
+            replica.verification
+        }
+    };
     let report = |replica: &Replica| ReplicaReport {
         id: replica.id,
         role: replica.is_recorded().then_some(PeerRole {
@@ -84,6 +97,7 @@ pub fn reports(state: &ClusterState, cluster: &str) -> Vec<ReplicaReport> {
         }),
         options: replica.options,
         problem: (replica.problem.as_deref().map(worded)).filter(|_| replica.is_primary()),
+        verification: (state.level >= SAFE_DEFAULTS).then(|| verification(replica)),
     };
     let shared = state
         .replicated()
@@ -110,8 +124,15 @@ pub fn news(
                 can_follow || own.after(report) != *own
             })
     };
+    // The other cluster may have been upgraded first.
+    let verifies = state.level >= SAFE_DEFAULTS;
     let clipped = listed.values().map(|it| ReplicaReport {
         problem: it.problem.as_deref().map(printable),
+        verification: it.verification.filter(|_| verifies),
+        options: ReplicaOptions {
+            verify_every_s: it.options.verify_every_s.filter(|_| verifies),
+            ..it.options
+        },
         ..**it
     });
     let mut bytes = 0;
@@ -180,7 +201,10 @@ pub fn effect(
         return Err(Response::Refused(worded(&why)));
     }
     match request {
-        ReplicaRequest::Check(_) => Ok(None),
+        ReplicaRequest::Check(_) | ReplicaRequest::Slice(_) => Ok(None),
+        ReplicaRequest::Compared(result) => {
+            Ok(verification::record(state, cluster, result).map(Command::from))
+        }
         ReplicaRequest::Reports(reports) => Ok(news(state, cluster, reports, None)),
         ReplicaRequest::Begin(pass) => match next_step(state, cluster, pass)? {
             Step::Propose(command) => Ok(Some(command.into())),
@@ -194,6 +218,11 @@ pub fn answer(state: &ClusterState, cluster: &str, request: &ReplicaRequest) -> 
     let response = match request {
         ReplicaRequest::Check(offer) => return placement(state, cluster, offer),
         ReplicaRequest::Reports(_) => ReplicaResponse::Reports(reports(state, cluster)),
+        ReplicaRequest::Slice(offer) => match verification::plan(state, cluster, offer) {
+            Ok(response) => response,
+            Err(response) => return response,
+        },
+        ReplicaRequest::Compared(_) => ReplicaResponse::Noted,
         ReplicaRequest::Begin(pass) => match next_step(state, cluster, pass) {
             Ok(Step::Answer(response)) => response,
             Ok(Step::Propose(_)) => ReplicaResponse::Repeat,

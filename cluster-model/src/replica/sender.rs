@@ -1,6 +1,6 @@
 //! Decides the next duty of the node that [works](crate::ClusterState::replica_node) on a VM's replica.
 
-use super::{OutgoingPass, PassId, ReplicaSnapshot, protocol};
+use super::{OutgoingPass, PassId, Replica, ReplicaSnapshot, protocol, verification};
 use crate::ids::VolumeId;
 use crate::remote::PassOffer;
 use crate::replicated::rejection::Rejection;
@@ -24,6 +24,10 @@ pub enum Duty {
     /// Request the snapshot of this pass.
     Capture(PassId),
     Send(OutgoingPass),
+    /// Compare the next slice of the disks.
+    Verify,
+    /// Delete the snapshot that an interrupted slice has left.
+    Release(PassId),
     /// A pass is due, but must wait for this reason.
     Blocked(String),
 }
@@ -46,16 +50,24 @@ pub fn duty(state: &ClusterState, vm: &Vm, now_ms: u64) -> Option<Duty> {
         return None;
     }
     let (sending, pass) = (&replica.sending, vm.outgoing_pass());
+    let mut live = vm.snapshots.iter().filter(|it| !it.deleted);
+    if sending.pass.is_none()
+        && let Some(ReplicaSnapshot::Capture(id)) =
+            live.find(|it| it.is_capture()).and_then(|it| it.replica)
+    {
+        return Some(Duty::Release(id));
+    }
     let is_switching = replica.switch.is_some() && is_stopped && vm.desired == Desired::Stopped;
     // A pass that has lost its tracker is replaced at once.
-    let is_urgent = is_switching || sending.is_behind || sending.pass.is_some();
-    let every_ms = if is_urgent {
-        PAUSE_MS
-    } else {
-        u64::from(replica.options.every_s) * 1_000
-    };
-    if pass.is_none() && now_ms.abs_diff(sending.began_at_ms) < every_ms {
+    let is_urgent = is_switching
+        || sending.is_behind
+        || sending.pass.is_some()
+        || replica.verification.is_repairing();
+    if pass.is_none() && now_ms.abs_diff(sending.began_at_ms) < PAUSE_MS {
         return None;
+    }
+    if !is_urgent && time_to_pass_ms(replica, now_ms) > 0 {
+        return verification::is_due(state, vm, now_ms).then_some(Duty::Verify);
     }
     let blocked = |why: &str| Some(Duty::Blocked(worded(why)));
     if let Some(why) = state.sending_wait(vm) {
@@ -85,6 +97,12 @@ pub fn duty(state: &ClusterState, vm: &Vm, now_ms: u64) -> Option<Duty> {
     } else {
         blocked(&text!(ReplicaAwaitsDisks, name = vm.name))
     }
+}
+
+/// The time until the primary's next regular pass.
+pub fn time_to_pass_ms(replica: &Replica, now_ms: u64) -> u64 {
+    let every_ms = u64::from(replica.options.every_s) * 1_000;
+    every_ms.saturating_sub(now_ms.abs_diff(replica.sending.began_at_ms))
 }
 
 /// Whether a pass must give up its snapshot, because that would delay a storage move.

@@ -4,6 +4,7 @@ mod lost_logs;
 mod recovery;
 mod roles;
 mod sites;
+mod verification;
 
 use self::sites::Sites;
 use super::sender::Duty;

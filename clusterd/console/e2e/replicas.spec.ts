@@ -29,6 +29,11 @@ test("a VM is replicated, switched, tested and failed over", async ({ admin: pag
   await expect(row).toContainText(/Primary.*west.*Current.*\d m?s/);
   expect(await cluster.json("replica", "show", "db")).toMatchObject({ sending: { every_s: 30, quiesce: true } });
 
+  await expect(row).toContainText("Never");
+  await openDialog(page, "Actions for db", "Verify");
+  await submit(page, "Verify");
+  await expect(row).not.toContainText("Never");
+
   await openDialog(page, "Actions for db", "Switch");
   await submit(page, "Switch");
   await expect(row).toContainText(/Replica.*Current/);

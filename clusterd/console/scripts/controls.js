@@ -55,6 +55,7 @@ export const CONTROLS = {
   ReplicaSet: ["pages/replicas/settings", "EditDialog"],
   ReplicaSwitch: ["pages/replicas/actions", "switchOver"],
   ReplicaTest: ["pages/replicas/actions", "TestDialog"],
+  ReplicaVerify: ["pages/replicas/actions", "verify"],
   RuleDelete: ["pages/rules", "Actions"],
   RuleSet: ["pages/rules", "RuleDialog"],
   ScheduleDelete: ["pages/backups/schedules", "RemoveDialog"],

@@ -49,6 +49,7 @@ pub const KINDS: [&str; 51] = [
     "part-failing",
     "path-lost",
     "replica-disputed",
+    "replica-mismatch",
     "replica-overdue",
     "reports-unknown",
     "root-ends",

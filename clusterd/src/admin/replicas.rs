@@ -2,6 +2,7 @@
 
 mod changes;
 mod recovery;
+mod verification;
 mod views;
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use proto::admin::replicas_server::{Replicas, ReplicasServer};
 use proto::admin::{
     ReplicaCreateRequest, ReplicaDeleteRequest, ReplicaFailoverRequest, ReplicaListReply,
     ReplicaListRequest, ReplicaPlan, ReplicaPlanned, ReplicaSelection, ReplicaSetRequest,
-    ReplicaSwitchRequest, ReplicaTestRequest,
+    ReplicaSwitchRequest, ReplicaTestRequest, ReplicaVerifyRequest,
 };
 use tonic::Status;
 
@@ -45,6 +46,7 @@ grpc_service! {
         replica_test(ReplicaTestRequest) -> ReplicaPlan;
         replica_switch(ReplicaSwitchRequest) -> ReplicaPlan;
         replica_failover(ReplicaFailoverRequest) -> ReplicaPlan;
+        replica_verify(ReplicaVerifyRequest) -> ReplicaPlan;
     }
 }
 

@@ -30,7 +30,9 @@ use super::relays::Relays;
 
 pub use error::BrokerError;
 pub use requests::{files, volume};
+pub(crate) use snapshots::PresentPart;
 pub use snapshots::{DiskPart, Writer};
+pub(crate) use trackers::NextWrite;
 
 /// The timeout for reading file attributes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -1,7 +1,7 @@
 //! Converts blocks to and from their form on the link between two clusters.
 
 use cluster_model::replica::PassPosition;
-use proto::broker::DiskPiece;
+use proto::broker::{DiskPiece, ReadDiskReply};
 use proto::peer as wire;
 use storage_disk::snapshot::BLOCK_BYTES;
 
@@ -28,6 +28,15 @@ pub(super) fn sum(block: &[u8]) -> Sum {
     let mut sum = Sum::default();
     sum.copy_from_slice(&context.finish().as_ref()[..size_of::<Sum>()]);
     sum
+}
+
+/// The numbers and checksums of a read's blocks that are not zero.
+pub(super) fn sums(read: &ReadDiskReply) -> Vec<(u64, Sum)> {
+    let pieces = read.pieces.iter();
+    let blocks =
+        pieces.flat_map(|it| (it.offset / BLOCK_BYTES..).zip(it.data.chunks(BLOCK_BYTES as usize)));
+    let blocks = blocks.filter(|(_, block)| !is_zero(block));
+    blocks.map(|(number, block)| (number, sum(block))).collect()
 }
 
 pub(super) fn to_wire(position: PassPosition) -> Option<wire::PassPosition> {

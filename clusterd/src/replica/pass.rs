@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_model::remote::{PassPlan, ReplicaRequest, ReplicaResponse, Request, Response};
-use cluster_model::replica::{PassId, PassPosition, ReplicaSnapshot, ReplicaStep, sender};
+use cluster_model::replica::{PassId, PassPosition, Replica, ReplicaSnapshot, ReplicaStep, sender};
 use cluster_model::{ClusterState, Vm};
 use host_util::failpoint;
 use host_util::lock::MutexExt;
@@ -45,9 +45,14 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The interval between the progress reports of a long pass.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The slots for short and for long passes, by cluster.
+/// Limits this node's concurrent work on replicas.
 #[derive(Default)]
-pub(super) struct Slots(Mutex<BTreeMap<String, [Arc<Semaphore>; 2]>>);
+pub(super) struct Slots {
+    /// The slots for short and for long passes, by cluster.
+    passes: Mutex<BTreeMap<String, [Arc<Semaphore>; 2]>>,
+    /// The node verifies one slice at a time.
+    pub(super) verification: tokio::sync::Mutex<()>,
+}
 
 /// The right to send a pass.
 pub(super) struct Slot {
@@ -63,7 +68,12 @@ impl Slots {
             .map(|it| it.target.cluster.clone())
             .unwrap_or_default();
         let new = || [SHORT_PASSES_MAX, LONG_PASSES_MAX].map(|it| Arc::new(Semaphore::new(it)));
-        let [short, long] = self.0.locked().entry(cluster).or_insert_with(new).clone();
+        let [short, long] = self
+            .passes
+            .locked()
+            .entry(cluster)
+            .or_insert_with(new)
+            .clone();
         let pass = vm.outgoing_pass().map(|it| it.id);
         let age_ms = pass
             .and(replica)
@@ -144,6 +154,21 @@ pub(super) struct Link {
 }
 
 impl Link {
+    pub(super) fn new(
+        worker: &Worker,
+        replica: &Replica,
+        address: &str,
+        key: wire::PassKey,
+    ) -> Link {
+        Link {
+            dialer: worker.member.dialer.clone(),
+            cluster: replica.target.cluster.clone(),
+            label: worker.member.state().remotes.label(&replica.target.cluster),
+            address: cluster_model::remote::printable(address),
+            key,
+        }
+    }
+
     async fn call<T, F>(
         &self,
         call: impl FnOnce(ReplicaDataClient<Channel>) -> F,
@@ -172,6 +197,15 @@ impl Link {
         Err(unreachable(why).into())
     }
 
+    pub(super) async fn digest(
+        &self,
+        mut request: wire::DigestSliceRequest,
+    ) -> Result<wire::DigestSliceReply, ReplicaError> {
+        request.key = Some(self.key);
+        self.call(async |mut client| client.digest(request).await)
+            .await
+    }
+
     pub(super) async fn sums(
         &self,
         from: PassPosition,
@@ -197,17 +231,12 @@ pub(super) async fn send(
     let bases = intact_bases(worker, &state, vm, pass).await?;
     let mut response = begin(worker, pass, &bases).await?;
     if let ReplicaResponse::Plan(plan) = &response {
-        let link = Link {
-            dialer: worker.member.dialer.clone(),
-            cluster: replica.target.cluster.clone(),
-            label: state.remotes.label(&replica.target.cluster),
-            address: cluster_model::remote::printable(&plan.address),
-            key: wire::PassKey {
-                replica: replica.id.0,
-                pass: pass.0,
-                since: plan.since.0,
-            },
+        let key = wire::PassKey {
+            replica: replica.id.0,
+            pass: pass.0,
+            since: plan.since.0,
         };
+        let link = Link::new(worker, replica, &plan.address, key);
         if !transfer(worker, &link, (pass, plan), slot).await? {
             return Ok(());
         }
@@ -222,7 +251,7 @@ pub(super) async fn send(
 }
 
 /// The earlier passes whose trackers have missed no write by another program.
-async fn intact_bases(
+pub(super) async fn intact_bases(
     worker: &Worker,
     state: &ClusterState,
     vm: &Vm,
@@ -267,19 +296,31 @@ async fn begin(
             .ok_or(ReplicaError::Superseded)?;
         let offer = sender::announcement(&state, vm, (pass, bases.to_vec()), now_ms);
         let offer = offer.map_err(|why| ReplicaError::Waits(why.in_words(&state)))?;
-        let cluster = offer.offer.target.cluster.clone();
-        let request = Request::Replica(ReplicaRequest::Begin(Box::new(offer)));
-        match client::exchange(&worker.member.dialer, &state, &cluster, &request).await? {
-            Response::Replica(ReplicaResponse::Repeat) => {}
-            Response::Replica(response) => return Ok(response),
-            Response::Busy(why) | Response::Refused(why) => {
-                let cluster = state.remotes.label(&cluster);
-                return Err(ReplicaError::Refused { cluster, why });
-            }
-            _ => break,
+        match ask(worker, &state, ReplicaRequest::Begin(Box::new(offer))).await? {
+            ReplicaResponse::Repeat => {}
+            response => return Ok(response),
         }
     }
     Err(ReplicaError::Invalid("it has no plan for the pass"))
+}
+
+/// Sends a request to the cluster that has the replica.
+pub(super) async fn ask(
+    worker: &Worker,
+    state: &ClusterState,
+    request: ReplicaRequest,
+) -> Result<ReplicaResponse, ReplicaError> {
+    let replica = worker.record(state)?.replica.as_deref();
+    let cluster = &replica.ok_or(ReplicaError::Superseded)?.target.cluster;
+    let request = Request::Replica(request);
+    match client::exchange(&worker.member.dialer, state, cluster, &request).await? {
+        Response::Replica(response) => Ok(response),
+        Response::Busy(why) | Response::Refused(why) => {
+            let cluster = state.remotes.label(cluster);
+            Err(ReplicaError::Refused { cluster, why })
+        }
+        _ => Err(ReplicaError::Invalid("it does not concern a replica")),
+    }
 }
 
 /// Returns `false` if the pass has given up its slot before the end.

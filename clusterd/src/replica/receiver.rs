@@ -1,6 +1,7 @@
 //! Writes the passes that paired clusters send to their replicas here. Everything in them is untrusted.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,9 @@ use proto::broker::DiskPiece;
 use proto::peer as wire;
 use storage_disk::snapshot::BLOCK_BYTES;
 
+use super::checksums::{READ_TIME_MAX, SliceReader};
 use super::{ReplicaError, blocks, claim, report};
-use crate::host::broker::Writer;
+use crate::host::broker::{NextWrite, PresentPart, Writer};
 use crate::member::Member;
 use crate::operations::uid_of;
 
@@ -94,26 +96,68 @@ impl Call {
         if !from.offset.is_multiple_of(BLOCK_BYTES) {
             return Err(ReplicaError::Invalid("an offset is not aligned"));
         }
-        let place = (from.disk as usize, from.offset);
+        let part = PresentPart {
+            number: from.disk as usize,
+            range: from.offset..u64::MAX,
+            since: None,
+        };
         let read = broker
-            .read_present(&state, vm, uid_of(&self.member), place)
+            .read_present(&state, vm, uid_of(&self.member), part)
             .await?;
-        let summed = host_util::spawn_blocking(move || {
-            let mut reply = wire::SumBlocksReply {
-                next: read.next,
-                ..Default::default()
-            };
-            for piece in &read.pieces {
-                let numbered =
-                    (piece.offset / BLOCK_BYTES..).zip(piece.data.chunks(BLOCK_BYTES as usize));
-                for (number, block) in numbered.filter(|(_, it)| !blocks::is_zero(it)) {
-                    reply.blocks.push(number);
-                    reply.sums.extend(blocks::sum(block));
-                }
+        let next = read.next;
+        let listed = host_util::spawn_blocking(move || blocks::sums(&read)).await?;
+        Ok(wire::SumBlocksReply {
+            blocks: listed.iter().map(|it| it.0).collect(),
+            sums: listed.iter().flat_map(|it| it.1).collect(),
+            next,
+        })
+    }
+
+    /// Reads without a claim, because a former writer's late block is one that the sender skips.
+    async fn digest(
+        &self,
+        request: wire::DigestSliceRequest,
+    ) -> Result<wire::DigestSliceReply, ReplicaError> {
+        let state = self.member.state();
+        let found = state.replica_with(&self.cluster, ReplicaId(self.key.replica));
+        let (vm, replica) = found.ok_or(ReplicaError::Superseded)?;
+        if !self.is_complete() || state.replica_node(vm) != Some(self.member.me.node) {
+            return Err(ReplicaError::Superseded);
+        }
+        if !request.start.is_multiple_of(BLOCK_BYTES) {
+            return Err(ReplicaError::Invalid("an offset is not aligned"));
+        }
+        let reader = SliceReader {
+            member: &self.member,
+            state: &state,
+            vm,
+            disk: request.disk as usize,
+            time: Duration::from_millis(request.time_ms.into()).min(READ_TIME_MAX),
+            is_requested: replica.verification.is_requested(),
+        };
+        let sums = reader.sums(request.start..request.end).await?;
+        // The end of a fill replaces the files that were read.
+        let now = self.member.state();
+        if now.vms.get(&vm.id).is_none_or(|it| it.disks != vm.disks) {
+            return Err(ReplicaError::Superseded);
+        }
+        Ok(wire::DigestSliceReply {
+            end: sums.end,
+            digest: sums.digest(sums.end, &request.skipped),
+        })
+    }
+
+    /// Ends the pass if another program has written to one of these disks since the last one.
+    async fn check_stamps(&self, disks: Range<usize>, next: NextWrite) -> Result<(), ReplicaError> {
+        let (state, broker) = (self.member.state(), &self.member.host.broker);
+        let vm = self.pass(&state)?.0;
+        for disk in vm.disks.get(disks).unwrap_or_default() {
+            if let Some(base) = broker.altered_base(&state, vm, disk, next).await? {
+                report(&self.member, vm.id, ReplicaStep::Altered { base }).await?;
+                return Err(ReplicaError::Superseded);
             }
-            reply
-        });
-        Ok(summed.await?)
+        }
+        Ok(())
     }
 
     async fn write(
@@ -154,7 +198,12 @@ impl Call {
         }
         failpoint::reach("replica.after_write").await?;
         let position = reached.max(blocks::from_wire(part.to));
-        if position.disk as usize >= vm.disks.len() || logged.elapsed() >= CHECKPOINT_INTERVAL {
+        let is_last = position.disk as usize >= vm.disks.len();
+        if is_last {
+            self.check_stamps(0..vm.disks.len(), NextWrite::NextPass)
+                .await?;
+        }
+        if is_last || logged.elapsed() >= CHECKPOINT_INTERVAL {
             report(&self.member, vm.id, written(position, part.is_exact)).await?;
             logged = Instant::now();
         }
@@ -211,6 +260,8 @@ impl Call {
         let member = &self.member;
         claim::create_snapshot_files(member, id, token).await?;
         for (number, pieces) in disks.into_iter().enumerate().filter(|it| !it.1.is_empty()) {
+            self.check_stamps(number..number + 1, NextWrite::Now)
+                .await?;
             let (state, broker) = (member.state(), &member.host.broker);
             let vm = self.pass(&state)?.0;
             if vm.ownership.token != token || !vm.snapshots_made() {
@@ -275,6 +326,16 @@ impl Receiver {
                 .await
         };
         Ok(host_util::spawn(work).await.map_err(ReplicaError::from)??)
+    }
+
+    pub(crate) async fn digest(
+        &self,
+        member: Arc<Member>,
+        cluster: String,
+        request: wire::DigestSliceRequest,
+    ) -> Result<wire::DigestSliceReply, tonic::Status> {
+        let (call, _session) = self.enter(member, cluster, request.key).await?;
+        Ok(call.digest(request).await?)
     }
 
     pub(crate) async fn write(

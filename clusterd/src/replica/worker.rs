@@ -4,20 +4,21 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_model::replica::sender::{self, Duty};
-use cluster_model::replica::{PassId, ReplicaSnapshot, ReplicaStep};
+use cluster_model::replica::{PassId, ReplicaSnapshot, ReplicaStep, verification};
 use cluster_model::{ClusterState, Vm, VmId, VolumeId};
 use host_util::failpoint;
 use host_util::lock::MutexExt;
 
 use super::pass::{self, Slots};
+use super::verifier::Verifier;
 use super::{POLL_INTERVAL, ReplicaError, claim, report, role_file};
 use crate::host::volume_files::VolumeFiles;
 use crate::member::Member;
 
 /// The pause after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// Failures for this long are recorded, which also cancels a switch. A restart of either daemon takes less.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// The longest life of a running guest's snapshot, during which its first writes are slower and take space.
 pub(super) const CAPTURE_TIME_MAX: Duration = Duration::from_secs(120);
 /// The same while nothing can be sent.
@@ -70,6 +71,7 @@ impl Worker {
     async fn work(&self, slots: &Slots) {
         let (mut states, mut slot) = (self.member.log.raft.state(), None);
         let mut reported: Option<Instant> = None;
+        let (mut verifier, mut has_sent) = (Verifier::default(), false);
         loop {
             let state = states.borrow_and_update().clone();
             let now_ms = self.member.host.clock.wall_ms();
@@ -78,6 +80,14 @@ impl Worker {
             else {
                 return;
             };
+            // Passes that follow each other without a break must not suspend the verification.
+            let is_overtaking = std::mem::take(&mut has_sent) && duty == Duty::Track;
+            if duty == Duty::Verify || (is_overtaking && verification::is_due(&state, vm, now_ms)) {
+                drop(state);
+                slot = None;
+                verifier.run(self, slots).await;
+                continue;
+            }
             // A pass takes its snapshot only when it can also send.
             if matches!(duty, Duty::Track | Duty::Capture(_) | Duty::Send(_)) && slot.is_none() {
                 slot = Some(slots.wait(vm, now_ms).await);
@@ -93,6 +103,7 @@ impl Worker {
             };
             let Err(error) = done else {
                 if is_pass {
+                    has_sent = true;
                     self.succeeded();
                 }
                 continue;
@@ -115,7 +126,7 @@ impl Worker {
         }
     }
 
-    async fn report_stall(&self, problem: String) {
+    pub(super) async fn report_stall(&self, problem: String) {
         let state = self.member.state();
         let replica = self.record(&state).ok().and_then(|it| it.replica.as_ref());
         let is_known = replica.is_none_or(|it| {
@@ -127,7 +138,12 @@ impl Worker {
         }
     }
 
-    async fn perform(&self, state: &ClusterState, vm: &Vm, duty: Duty) -> Result<(), ReplicaError> {
+    pub(super) async fn perform(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        duty: Duty,
+    ) -> Result<(), ReplicaError> {
         let id = vm.replica.as_ref().ok_or(ReplicaError::Superseded)?.id;
         let files = |volume: VolumeId| {
             let volume = state.volumes.get(&volume).ok_or(ReplicaError::Superseded)?;
@@ -152,13 +168,14 @@ impl Worker {
             }
             Duty::Capture(pass) => ReplicaStep::Capture { pass },
             Duty::Blocked(why) => return Err(ReplicaError::Waits(why)),
-            Duty::Send(_) => return Err(ReplicaError::Superseded),
+            Duty::Release(pass) => ReplicaStep::Release { pass },
+            Duty::Send(_) | Duty::Verify => return Err(ReplicaError::Superseded),
         };
         self.report(step).await
     }
 
     /// Only a running guest's snapshot takes space.
-    fn check_space(&self, state: &ClusterState, vm: &Vm) -> Result<(), ReplicaError> {
+    pub(super) fn check_space(&self, state: &ClusterState, vm: &Vm) -> Result<(), ReplicaError> {
         let mut disks = vm.disks.iter().filter(|_| vm.ownership.owner.is_some());
         Ok(disks.try_for_each(|it| self.member.host.check_space(state, it.volume, false))?)
     }

@@ -128,7 +128,8 @@ pub(super) async fn check_trackers(
 ) -> Result<wire::CheckTrackersReply, Status> {
     let file = request.file.unwrap_or_default();
     let (volume, path) = (volume(file.volume)?, path(&file.path)?);
-    let stale = store.stale_trackers(&volume, &path, &request.trackers, Token(request.idle_token));
+    let idle = (!request.resumes).then_some(Token(request.idle_token));
+    let stale = store.stale_trackers(&volume, &path, &request.trackers, idle);
     let stale = stale.await.map_err(to_status)?;
     Ok(wire::CheckTrackersReply { stale })
 }

@@ -4,6 +4,7 @@
 //!  a role change   log ► stop the guest ► record on the volume ► answer the peer, run the guest or accept data
 //!  a pass          start a tracker ► take a snapshot ► send the blocks in order ► the disk has a new base
 //!                  if every block came from the snapshot, the receiver also keeps its disk as the newest point
+//!  a verification  read a block ► read the base's tracker ► compare with the replica ► a difference drops the base
 //! ```
 //!
 //! One number, the *term*, decides the roles: the first site is the primary in even terms, and the second in odd ones.
@@ -27,6 +28,7 @@ mod rules;
 mod scenarios;
 mod state;
 mod step;
+mod verification;
 
 use stateright::{Model, Property};
 
@@ -117,6 +119,9 @@ impl Model for Replicas {
             Action::Send => next.send(site),
             Action::Receive(slot) => self.receive(&mut next, site, slot),
             Action::Acknowledge => next.acknowledge(site),
+            Action::Damage => next.damage(site),
+            Action::Sample => next.sample(site),
+            Action::Compare => self.compare(&mut next, site),
             Action::Revert => self.revert(&mut next, site),
         }?;
         (next != *state).then_some(next)

@@ -1,5 +1,7 @@
 //! Replicas in a paired cluster, with running guests. `lifecycle --replicas` compares their bytes under random faults.
 
+mod verification;
+
 use anyhow::{Context, ensure};
 use host_util::testing::wait_until;
 use proto::admin::VmState;

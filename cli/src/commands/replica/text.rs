@@ -46,6 +46,35 @@ fn newest(replica: &ReplicaView) -> String {
     (replica.newest_point_age_s).map_or("none".to_owned(), |it| format!("{} ago", age(it)))
 }
 
+fn ago(at_ms: u64) -> String {
+    let age_s = crate::span::now_ms().saturating_sub(at_ms) / 1_000;
+    format!("{} ago", age(age_s))
+}
+
+fn verified(replica: &ReplicaView) -> String {
+    match replica.verified_at_ms {
+        _ if replica.verifying => "in progress".to_owned(),
+        0 => "never".to_owned(),
+        at_ms => ago(at_ms),
+    }
+}
+
+/// Describes a mismatch, and the next step.
+pub(super) fn mismatch(replica: &ReplicaView) -> String {
+    let ReplicaView { vm, remote, .. } = replica;
+    let next = if replica.repairing {
+        "the next point repairs that".to_owned()
+    } else {
+        format!(
+            "a newer point has repaired that; check the storage, and run: clusterctl replica verify {vm}"
+        )
+    };
+    let found = ago(replica.mismatch_at_ms);
+    format!(
+        "✘ {vm} did not match its copy in {remote} {found}, so earlier points are suspect;\n  {next}"
+    )
+}
+
 fn every(replica: &ReplicaView) -> String {
     interval(replica.sending.unwrap_or_default().every_s())
 }
@@ -59,15 +88,30 @@ pub(super) fn list(replicas: &[ReplicaView]) -> String {
             state(it),
             newest(it),
             every(it),
+            verified(it),
         ]
     };
-    let header = ["VM", "ROLE", "REMOTE", "STATE", "NEWEST POINT", "EVERY"];
+    let header = [
+        "VM",
+        "ROLE",
+        "REMOTE",
+        "STATE",
+        "NEWEST POINT",
+        "EVERY",
+        "VERIFIED",
+    ];
     let mut lines = vec![output::table_string(
         &header,
         replicas.iter().map(row).collect(),
     )];
     let stalled = replicas.iter().filter(|it| !it.problem.is_empty());
     lines.extend(stalled.map(|it| format!("✘ {}: {}", it.vm, output::hanging(&it.problem, 2))));
+    lines.extend(
+        replicas
+            .iter()
+            .filter(|it| it.mismatch_at_ms > 0)
+            .map(mismatch),
+    );
     lines.join("\n")
 }
 
@@ -89,6 +133,11 @@ pub(super) fn show(replica: &ReplicaView) -> String {
         ("problem", output::hanging(&replica.problem, 14)),
         ("newest point", newest(replica)),
         ("every", every(replica)),
+        ("verified", verified(replica)),
+        (
+            "verify every",
+            sending.verify_every_s.map(interval).unwrap_or_default(),
+        ),
         ("quiesce", yes(sending.quiesce())),
         ("bandwidth", limit(sending.bandwidth_max_bytes_s(), "/s")),
         ("allow stop", yes(sending.allow_stop())),
@@ -106,13 +155,18 @@ pub(super) fn show(replica: &ReplicaView) -> String {
     let mut lines: Vec<String> = set
         .map(|(name, value)| format!("{name:<14}{value}"))
         .collect();
+    lines.extend((replica.mismatch_at_ms > 0).then(|| mismatch(replica)));
     let now_ms = crate::span::now_ms();
     let row = |it: &ReplicaPoint| {
         let age = age(now_ms.saturating_sub(it.at_ms) / 1_000);
         vec![
             it.name.clone(),
             age,
-            it.kind.clone(),
+            if it.suspect {
+                format!("{}, suspect", it.kind)
+            } else {
+                it.kind.clone()
+            },
             it.quiesced.map_or("-".into(), yes),
         ]
     };

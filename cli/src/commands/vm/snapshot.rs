@@ -255,6 +255,7 @@ fn row(snapshot: &SnapshotView) -> Vec<String> {
     let keeps = match snapshot.changes_only {
         _ if snapshot.deleting => "deleting",
         true => "change tracker",
+        false if snapshot.suspect => "contents (suspect)",
         false if snapshot.temporary => "contents (temporary)",
         false if snapshot.memory => "contents and memory",
         false => "contents",

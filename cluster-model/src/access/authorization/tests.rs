@@ -80,6 +80,7 @@ const OPERATOR: &[&str] = &[
     "BalanceRemote",
     "ReplicaTest",
     "ReplicaSwitch",
+    "ReplicaVerify",
     "VmClone",
     "VmApply",
     "VmDiskSet",

@@ -23,6 +23,7 @@ pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec
     alerts.extend(of_schedules(state, reader));
     alerts.extend(of_cluster(state, reader));
     alerts.extend(of_replicas(state));
+    alerts.extend(of_mismatches(state));
     // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
     let stored = state.alerts.iter();
     alerts.extend(stored.filter_map(|it| recorded::describe(state, it, reader, now_ms)));
@@ -43,6 +44,20 @@ fn of_replicas(state: &ClusterState) -> impl Iterator<Item = ActiveAlert> {
             &[Object::Vm(vm.id)],
             says,
         ))
+    })
+}
+
+/// The alerts for replicas whose last verification has found a difference.
+fn of_mismatches(state: &ClusterState) -> impl Iterator<Item = ActiveAlert> {
+    state.replicated().filter_map(|(vm, replica)| {
+        let (name, cluster) = (&vm.name, state.remotes.label(&replica.target.cluster));
+        let next = if replica.verification.mismatch?.is_repaired {
+            format!("a newer point has repaired that; check the storage, and run: clusterctl replica verify {name}")
+        } else {
+            "the next point repairs that".to_owned()
+        };
+        let says = format!("the disks of {name} did not match those in {cluster}, so earlier points are suspect; {next}");
+        Some(ActiveAlert::new("replica-mismatch", &[Object::Vm(vm.id)], says))
     })
 }
 

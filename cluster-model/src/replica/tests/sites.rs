@@ -299,7 +299,7 @@ impl Sites {
         token
     }
 
-    fn serve(&mut self, at: usize, request: &ReplicaRequest) -> Response {
+    pub(super) fn serve(&mut self, at: usize, request: &ReplicaRequest) -> Response {
         let (world, from) = (&mut self.worlds[at], IDS[1 - at]);
         match protocol::effect(&world.state, from, request) {
             Err(response) => return response,

@@ -7,6 +7,7 @@ mod recovery;
 mod roles;
 mod sending;
 mod switches;
+mod verification;
 
 use super::vms::Disposal;
 use super::{Applied, Entry};
@@ -17,7 +18,7 @@ use crate::replicated::limits::within;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::rules::replicas::{
-    BANDWIDTH_BYTES_S, EVERY_S, REPLICAS_MAX, RETAINED_EVERY_S, RETAINED_POINTS,
+    BANDWIDTH_BYTES_S, EVERY_S, REPLICAS_MAX, RETAINED_EVERY_S, RETAINED_POINTS, VERIFY_EVERY_S,
 };
 use crate::replicated::state::remotes::Target;
 use crate::replicated::state::replicas::{Replica, ReplicaId, ReplicaOptions, SiteRole};
@@ -45,6 +46,9 @@ fn expect(is_current: bool) -> Result<(), Rejection> {
 impl ReplicaOptions {
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         within("every_s", self.every_s, &EVERY_S, "seconds")?;
+        if let Some(every_s) = self.verify_every_s {
+            within("verify_every_s", every_s, &VERIFY_EVERY_S, "seconds")?;
+        }
         if let rate @ 1.. = self.bandwidth_max_bytes_s {
             within("bandwidth_max_bytes_s", rate, &BANDWIDTH_BYTES_S, "bytes/s")?;
         }
@@ -76,6 +80,8 @@ impl Replica {
             takeover: None,
             sending: Default::default(),
             receiving: Default::default(),
+            verification: Default::default(),
+            peer_verifies: false,
             earlier: Vec::new(),
         }
     }
@@ -118,6 +124,18 @@ impl ClusterState {
             ReplicaCommand::FailOver { vms } => self.for_all(vms, |state, (vm, point)| {
                 state.fail_over(entry, *vm, *point)
             }),
+            ReplicaCommand::Verify { vms } => {
+                self.for_all(vms, |state, vm| state.request_verification(entry, *vm))
+            }
+            ReplicaCommand::Compared {
+                vm,
+                base,
+                began_at_ms,
+                outcome,
+            } => {
+                expect(self.replica_of(*vm)?.1.accepts_slice(*base, *began_at_ms))?;
+                self.slice_compared(entry, *vm, *outcome)
+            }
             ReplicaCommand::AdvanceSwitch { group } => self.advance_switch(entry, *group),
             ReplicaCommand::Heard {
                 cluster,
@@ -163,6 +181,7 @@ impl ClusterState {
             ReplicaStep::Ready { token, until } => self.files_ready(entry, vm, token, until)?,
             ReplicaStep::Track { pass } => self.track(entry, vm, pass)?,
             ReplicaStep::Capture { pass } => self.capture(entry, vm, pass)?,
+            ReplicaStep::CaptureTrackers { pass } => self.capture_trackers(entry, vm, pass)?,
             ReplicaStep::Release { pass } => self.release_capture(entry, vm, pass),
             ReplicaStep::Progress {
                 pass,
@@ -172,6 +191,10 @@ impl ClusterState {
                 self.pass_sent(entry, vm, pass, point_at_ms)?;
             }
             ReplicaStep::Stalled { ref problem } => self.sender_stalled(entry, vm, problem)?,
+            ReplicaStep::Altered { base } => {
+                expect(self.replica_of(vm)?.1.receiving.base == Some(base))?;
+                self.record_mismatch(entry, vm)?;
+            }
             ReplicaStep::Written {
                 token,
                 since,

@@ -240,6 +240,7 @@ impl ClusterState {
             description: String::new(),
             schedule: None,
             replica,
+            suspect: false,
         };
         let taken = snapshot.taken;
         self.vm_mut(vm)?.snapshots.push(snapshot);

@@ -130,10 +130,7 @@ impl ClusterState {
         check_limits(&volume)?;
         self.volumes.insert(id, volume);
         self.rescan_lun(entry.index, id);
-        // A copy may lack writes that the last backup contains, so the next backup must be a full one.
-        for (vm, snapshot) in self.trackers_on(id) {
-            self.change_snapshots(entry, vm, &SnapshotChange::Delete { snapshot })?;
-        }
+        self.distrust_changes(entry, id)?;
         let class = fence.as_str();
         self.note(
             entry,
@@ -152,16 +149,29 @@ impl ClusterState {
         Ok(Outcome::Volume(id))
     }
 
-    /// Lists the change trackers of the VMs that have a disk on the volume.
-    fn trackers_on(&self, volume: VolumeId) -> Vec<(VmId, SnapshotId)> {
+    /// Makes the next backups and passes of a volume's VMs read everything, because a copy may lack writes.
+    fn distrust_changes(
+        &mut self,
+        entry: &mut Entry<'_>,
+        volume: VolumeId,
+    ) -> Result<(), Rejection> {
         let is_on_volume = |vm: &&Vm| vm.disks.iter().any(|disk| disk.volume == volume);
-        let mut trackers = Vec::new();
-        for vm in self.vms.records().filter(is_on_volume) {
-            let live = vm.snapshots.iter().filter(|it| !it.deleted);
-            let live = live.filter(|it| it.keeps == SnapshotKind::Changes);
-            trackers.extend(live.map(|it| (vm.id, it.id)));
+        let vms: Vec<VmId> = self
+            .vms
+            .records()
+            .filter(is_on_volume)
+            .map(|it| it.id)
+            .collect();
+        for vm in vms {
+            let live = self.vm(vm)?.snapshots.iter().filter(|it| !it.deleted);
+            let trackers = live.filter(|it| it.keeps == SnapshotKind::Changes);
+            let trackers: Vec<SnapshotId> = trackers.map(|it| it.id).collect();
+            for snapshot in trackers {
+                self.change_snapshots(entry, vm, &SnapshotChange::Delete { snapshot })?;
+            }
+            self.distrust_base(entry, vm)?;
         }
-        trackers
+        Ok(())
     }
 }
 

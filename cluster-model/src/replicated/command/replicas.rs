@@ -1,4 +1,4 @@
-//! Defines the commands of replicas; see [`crate::replica`]. All of them need level 5.
+//! Defines the commands of replicas; see [`crate::replica`]. All of them need level 5 or later.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,15 @@ pub enum ReplicaCommand {
     FailOver {
         vms: Vec<(VmId, Option<SnapshotId>)>,
     },
+    /// Requests an immediate verification of all disks.
+    Verify { vms: Vec<VmId> },
+    /// Records the result of a slice with this base, in the round that began at that time.
+    Compared {
+        vm: VmId,
+        base: PassId,
+        began_at_ms: u64,
+        outcome: SliceOutcome,
+    },
     /// Stops the next VMs of a switch, or commits it.
     AdvanceSwitch { group: LogIndex },
     /// Records the other cluster's news.
@@ -79,6 +88,17 @@ pub enum ReplicaCommand {
     },
 }
 
+/// The result of comparing a slice of the disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SliceOutcome {
+    /// The disks are equal up to this position.
+    Equal(PassPosition),
+    /// They are equal up to the end of the last one.
+    Complete,
+    Differs,
+}
+
 /// A partial update of a replica's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaChange {
@@ -89,6 +109,8 @@ pub struct ReplicaChange {
     pub keep_every_s: Option<u32>,
     pub space_bytes: Option<u64>,
     pub allows_stop: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_every_s: Option<u32>,
 }
 
 /// A node's report. `token` is the one that its claim took.
@@ -110,6 +132,8 @@ pub enum ReplicaStep {
     Track { pass: PassId },
     /// Requests the pass's snapshot.
     Capture { pass: PassId },
+    /// Requests such a snapshot outside a pass, so that the trackers can be read exactly.
+    CaptureTrackers { pass: PassId },
     /// Deletes that snapshot.
     Release { pass: PassId },
     /// Reports the progress of a long pass.
@@ -121,6 +145,8 @@ pub enum ReplicaStep {
     },
     /// Nothing has been delivered for a while, for this reason.
     Stalled { problem: String },
+    /// Another program has written to the replica's disks since this pass.
+    Altered { base: PassId },
     /// The incoming pass that began at `since` has reached this position.
     Written {
         token: Token,
@@ -139,7 +165,10 @@ impl From<ReplicaCommand> for Command {
 impl ReplicaChange {
     /// Whether it changes a setting that only the primary has.
     pub(crate) fn has_options(&self) -> bool {
-        self.every_s.is_some() || self.quiesce.is_some() || self.bandwidth_max_bytes_s.is_some()
+        self.every_s.is_some()
+            || self.quiesce.is_some()
+            || self.bandwidth_max_bytes_s.is_some()
+            || self.verify_every_s.is_some()
     }
 
     /// Returns `old` with the change applied.
@@ -149,6 +178,7 @@ impl ReplicaChange {
             quiesce: self.quiesce.unwrap_or(old.quiesce),
             bandwidth_max_bytes_s: (self.bandwidth_max_bytes_s)
                 .unwrap_or(old.bandwidth_max_bytes_s),
+            verify_every_s: self.verify_every_s.or(old.verify_every_s),
         }
     }
 
@@ -170,10 +200,12 @@ impl ReplicaCommand {
             ReplicaCommand::Set { vms, .. }
             | ReplicaCommand::Delete { vms }
             | ReplicaCommand::Switch { vms }
+            | ReplicaCommand::Verify { vms }
             | ReplicaCommand::CancelSwitch { vms } => vms.clone(),
             ReplicaCommand::Test { vm, .. }
             | ReplicaCommand::Define { vm, .. }
             | ReplicaCommand::Begin { vm, .. }
+            | ReplicaCommand::Compared { vm, .. }
             | ReplicaCommand::Step { vm, .. } => vec![*vm],
             ReplicaCommand::AdvanceSwitch { .. }
             | ReplicaCommand::Heard { .. }

@@ -2,10 +2,12 @@
 
 use super::table::levels;
 use crate::feature_levels::*;
-use crate::replicated::command::replicas::{ReplicaChange, ReplicaCommand, ReplicaStep};
+use crate::replicated::command::replicas::{
+    ReplicaChange, ReplicaCommand, ReplicaStep, SliceOutcome,
+};
 use crate::replicated::state::replicas::{
-    Handover, PassMethod, PassPosition, PeerRole, PointKind, PointRetention, ReplicaOptions,
-    ReplicaReport, ReplicaSnapshot, SiteRole,
+    Handover, Mismatch, PassMethod, PassPosition, PeerRole, PointKind, PointRetention,
+    ReplicaOptions, ReplicaReport, ReplicaSnapshot, SiteRole, Verification,
 };
 use crate::replicated::state::{ClaimBasis, Definition, FoundReplica, PeerPrimary, StoredReplica};
 
@@ -18,6 +20,8 @@ levels! {
         Switch { vms } = REPLICAS,
         CancelSwitch { vms } = REPLICAS,
         FailOver { vms } = REPLICAS,
+        Verify { vms } = SAFE_DEFAULTS,
+        Compared { vm, base, began_at_ms, outcome } = SAFE_DEFAULTS,
         AdvanceSwitch { group } = REPLICAS,
         Heard { cluster, reports, missing } = REPLICAS,
         Accept { cluster, id, offer } = REPLICAS,
@@ -32,17 +36,23 @@ levels! {
         Ready { token, until } = REPLICAS,
         Track { pass } = REPLICAS,
         Capture { pass } = REPLICAS,
+        CaptureTrackers { pass } = SAFE_DEFAULTS,
         Release { pass } = REPLICAS,
         Progress { pass, done_permille } = REPLICAS,
         Sent { pass, point_at_ms } = REPLICAS,
         Stalled { problem } = REPLICAS,
+        Altered { base } = SAFE_DEFAULTS,
         Written { token, since, position, is_exact } = REPLICAS,
     }
     struct ReplicaChange = REPLICAS {
         every_s, quiesce, bandwidth_max_bytes_s, keep, keep_every_s, space_bytes, allows_stop,
+        verify_every_s = SAFE_DEFAULTS,
     }
-    struct ReplicaOptions = REPLICAS { every_s, quiesce, bandwidth_max_bytes_s }
-    struct ReplicaReport = REPLICAS { id, role, options, problem }
+    struct ReplicaOptions = REPLICAS { every_s, quiesce, bandwidth_max_bytes_s, verify_every_s = SAFE_DEFAULTS }
+    struct ReplicaReport = REPLICAS { id, role, options, problem, verification = SAFE_DEFAULTS }
+    struct Verification = SAFE_DEFAULTS { began_at_ms, position, verified_at_ms, requested, served, mismatch }
+    struct Mismatch = SAFE_DEFAULTS { at_ms, is_repaired }
+    enum SliceOutcome { Equal(position) = SAFE_DEFAULTS, Complete = SAFE_DEFAULTS, Differs = SAFE_DEFAULTS }
     struct PeerRole = REPLICAS { term, handover }
     struct Handover = REPLICAS { point, starts }
     struct SiteRole = REPLICAS { term, consents, revision }

@@ -219,7 +219,7 @@ levels! {
         id, name, keeps, temporary, at_ms, files, disk_bytes, taken, deleted, memory, quiesced,
         merge, claimed_under,
         disk_numbers = SNAPSHOT_LAYOUTS, description = TEMPLATES, schedule = TEMPLATES,
-        replica = REPLICAS,
+        replica = REPLICAS, suspect = SAFE_DEFAULTS,
     }
     struct CpuExtras = HARDWARE_REVISIONS { flags, phys_bits, disabled = CPU_BASELINES }
     struct CloudInit = DISK_BOOTS { user_data, network_config, generation = CLOUD_INIT_GENERATIONS }

@@ -19,6 +19,7 @@ pub(crate) const EVERY_S: RangeInclusive<u32> = 30..=86_400;
 /// Together with a user's snapshots and the change trackers, these fit [`SNAPSHOTS_MAX`].
 pub(crate) const RETAINED_POINTS: RangeInclusive<u32> = 0..=31;
 pub(crate) const RETAINED_EVERY_S: RangeInclusive<u32> = 30..=31 * 86_400;
+pub(crate) const VERIFY_EVERY_S: RangeInclusive<u32> = 30..=90 * 86_400;
 /// At a lower rate, one block would take longer than a second.
 pub(crate) const BANDWIDTH_BYTES_S: RangeInclusive<u64> = 64 << 10..=1 << 40;
 
@@ -170,7 +171,8 @@ impl Vm {
     /// Whether the snapshots that a monitor is about to take need no freeze of the guest's file systems.
     pub fn skips_freeze(&self) -> bool {
         let mut pending = self.snapshots.iter().filter(|it| !it.taken);
-        self.replica.as_ref().is_some_and(|it| !it.options.quiesce)
+        let makes_no_point = |it: &Replica| it.sending.pass.is_none();
+        (self.replica.as_deref()).is_some_and(|it| !it.options.quiesce || makes_no_point(it))
             && pending.all(|it| it.replica.is_some())
     }
 }

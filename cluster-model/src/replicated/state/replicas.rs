@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Definition;
+use super::qemu_config::is_default;
 use super::remotes::Target;
 use crate::ids::{LogIndex, NodeId, Token, VolumeId};
 
@@ -53,6 +54,12 @@ pub struct Replica {
     pub takeover: Option<Token>,
     pub sending: Sending,
     pub receiving: Receiving,
+    /// At the primary, this is the replica's latest report.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verification: Verification,
+    /// Whether both clusters are new enough to verify the replica.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub peer_verifies: bool,
     /// The definitions of the points that differ from the VM's present one.
     pub earlier: Vec<(BTreeSet<PassId>, Definition)>,
 }
@@ -77,6 +84,16 @@ pub struct ReplicaOptions {
     pub quiesce: bool,
     /// 0: no limit.
     pub bandwidth_max_bytes_s: u64,
+    /// See [`ReplicaOptions::verify_period_s`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verify_every_s: Option<u32>,
+}
+
+impl ReplicaOptions {
+    /// The time within which the verification covers all disks.
+    pub fn verify_period_s(&self) -> u32 {
+        self.verify_every_s.unwrap_or(7 * 86_400)
+    }
 }
 
 impl Default for ReplicaOptions {
@@ -85,6 +102,7 @@ impl Default for ReplicaOptions {
             every_s: 300,
             quiesce: false,
             bandwidth_max_bytes_s: 0,
+            verify_every_s: None,
         }
     }
 }
@@ -212,6 +230,50 @@ pub struct PassPosition {
     pub offset: u64,
 }
 
+/// The progress and the results of the comparisons of both clusters' disks; see [`crate::replica::verification`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    /// The start of the round, by the replica's clock.
+    #[serde(skip_serializing_if = "is_default")]
+    pub began_at_ms: u64,
+    /// The round has compared everything before this position on the primary's disks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub position: PassPosition,
+    /// The end of the last complete round or comparison.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verified_at_ms: Option<u64>,
+    /// Counts the requests for an immediate round, in either cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested: u32,
+    /// The last of them that has a result.
+    #[serde(skip_serializing_if = "is_default")]
+    pub served: u32,
+    /// Set until a later round finds no difference.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mismatch: Option<Mismatch>,
+}
+
+impl Verification {
+    /// Whether a user waits for the round.
+    pub fn is_requested(&self) -> bool {
+        self.requested > self.served
+    }
+
+    /// Whether no point has arrived since a mismatch.
+    pub fn is_repairing(&self) -> bool {
+        self.mismatch.is_some_and(|it| !it.is_repaired)
+    }
+}
+
+/// A difference between the disks that no tracker lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mismatch {
+    /// The time at which it was found.
+    pub at_ms: u64,
+    pub is_repaired: bool,
+}
+
 /// The purpose of a snapshot that belongs to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -251,4 +313,7 @@ pub struct ReplicaReport {
     pub role: Option<PeerRole>,
     pub options: ReplicaOptions,
     pub problem: Option<String>,
+    /// `None` if the cluster is too old to verify. A primary reports only its requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verification: Option<Verification>,
 }

@@ -65,6 +65,9 @@ pub struct Snapshot {
     /// Set if it belongs to the VM's replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<super::replicas::ReplicaSnapshot>,
+    /// Set on a recovery point that may differ from the VM that it was taken of.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub suspect: bool,
 }
 
 /// The stages of a merge, in order; see [`crate::storage::snapshots::merge`].

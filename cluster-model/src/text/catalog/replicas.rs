@@ -74,6 +74,12 @@ messages! {
     RoleRestored(name)
         "the volume of {name} shows that this cluster is its primary; check the VM, and start it: clusterctl vm start {name}"
 
+    // apply/replicas/verification.rs
+    PeerCannotVerify(cluster)
+        "verification needs a finalized upgrade of this cluster and of {cluster}, and contact between them; see: clusterctl remote list"
+    ReplicaMismatch(name, cluster)
+        "the disks of {name} did not match those in {cluster}, so the points up to then are suspect; see: clusterctl replica show {name}"
+
     // apply/replicas/switches.rs
     SwitchWithoutPoint(name, cluster) "the copy of {name} in {cluster} must catch up first, so that the guest is down only briefly; see: clusterctl replica list"
     SwitchUnreversible(name, problem) "{name} could not be replicated back: {problem}"

@@ -1,15 +1,25 @@
 // The VMs that are replicated to or from a paired cluster.
-import { ArrowLeftRight, CopyCheck, FlaskConical, LifeBuoy, Pencil, Plus, Trash2, Undo2 } from "lucide-preact";
+import {
+  ArrowLeftRight,
+  CopyCheck,
+  FlaskConical,
+  LifeBuoy,
+  Pencil,
+  Plus,
+  ShieldCheck,
+  Trash2,
+  Undo2,
+} from "lucide-preact";
 import { useQuery } from "../api/query";
 import { capitalize, duration, label } from "../lib/format";
-import { Meter, ObjectLink, StateBadge } from "../ui/badge";
+import { Badge, Meter, ObjectLink, StateBadge, Time } from "../ui/badge";
 import { Button } from "../ui/button";
 import { openDialog } from "../ui/dialog";
 import { Card, Page } from "../ui/layout";
 import { Menu, MenuItem } from "../ui/menu";
 import { Empty, Loaded } from "../ui/states";
 import { type Column, Table } from "../ui/table";
-import { cancelSwitch, FailoverDialog, remove, type Replica, switchOver, TestDialog } from "./replicas/actions";
+import { cancelSwitch, FailoverDialog, remove, type Replica, switchOver, TestDialog, verify } from "./replicas/actions";
 import { CreateDialog, EditDialog } from "./replicas/settings";
 
 const COLUMNS: Column<Replica>[] = [
@@ -23,6 +33,7 @@ const COLUMNS: Column<Replica>[] = [
     value: ({ newest_point_age_s: age }) => age ?? Infinity,
     cell: ({ newest_point_age_s: age }) => (age === null ? <span class="muted">No point</span> : duration(age * 1000)),
   },
+  { title: "Verified", value: ({ verified_at }) => verified_at ?? "", cell: (it) => <Verified replica={it} /> },
   { title: "Points here", kind: "number", value: ({ points }) => points.length, cell: ({ points }) => points.length },
   { title: "Actions", kind: "actions", cell: (replica) => <Actions replica={replica} /> },
 ];
@@ -69,6 +80,16 @@ function State({ replica: { vm, state, problem, done_permille } }: { replica: Re
   );
 }
 
+function Verified({ replica: { verified_at, verifying, mismatch_at } }: { replica: Replica }) {
+  return (
+    <span class="row">
+      {verified_at ? <Time at={verified_at} /> : <span class="muted">Never</span>}
+      {verifying && <Badge tone="info">In progress</Badge>}
+      {mismatch_at && <Badge tone="warn">Mismatch</Badge>}
+    </span>
+  );
+}
+
 function Actions({ replica }: { replica: Replica }) {
   const { vm, role, state, points } = replica;
   const noPoint = points.length === 0 && "There is no recovery point yet";
@@ -76,6 +97,9 @@ function Actions({ replica }: { replica: Replica }) {
     <Menu small label={`Actions for ${vm}`}>
       <MenuItem icon={Pencil} operation="ReplicaSet" onClick={() => openDialog(<EditDialog replica={replica} />)}>
         Edit
+      </MenuItem>
+      <MenuItem icon={ShieldCheck} operation="ReplicaVerify" onClick={() => verify(replica)}>
+        Verify
       </MenuItem>
       {role === "replica" && (
         <>

@@ -128,7 +128,7 @@ targets! {
     VmDiskListRequest, VmDiskSetRequest => |it| Target::Vm(&it.vm);
     ReplicaListRequest => |it| Target::VmFilter(&it.vm);
     ReplicaCreateRequest, ReplicaSetRequest, ReplicaDeleteRequest, ReplicaTestRequest, ReplicaSwitchRequest,
-    ReplicaFailoverRequest => |it| match it.selection.as_ref().map(|it| &it.vms[..]) {
+    ReplicaFailoverRequest, ReplicaVerifyRequest => |it| match it.selection.as_ref().map(|it| &it.vms[..]) {
         Some([vm]) => Target::Shared("vm", vm),
         _ => Target::None,
     };

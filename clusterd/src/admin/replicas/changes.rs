@@ -21,7 +21,7 @@ use crate::replica::role_file;
 
 /// The VMs that the other cluster checks at a time.
 const CHECKS_MAX: usize = 8;
-const REPLICATED: (&str, fn(&Vm) -> bool) = ("replicated VM", |vm| vm.replica.is_some());
+pub(super) const REPLICATED: (&str, fn(&Vm) -> bool) = ("replicated VM", |vm| vm.replica.is_some());
 
 fn change_of(
     sending: Option<ReplicaSending>,
@@ -33,6 +33,7 @@ fn change_of(
         quiesce: sending.quiesce,
         bandwidth_max_bytes_s: sending.bandwidth_max_bytes_s,
         allows_stop: sending.allow_stop,
+        verify_every_s: sending.verify_every_s,
         keep: retention.keep,
         keep_every_s: retention.keep_every_s,
         space_bytes: retention.space_bytes,

@@ -93,6 +93,10 @@ fn planned_from(
         Some(views::point(point)),
         now_ms.saturating_sub(point.at_ms) / 1_000,
     );
+    if point.suspect {
+        let warning = "this point is suspect: it may differ from the primary of its time, so check the guest's data";
+        plan.warnings.push(warning.into());
+    }
     if matches!(point.point(), Some((_, PointKind::Unverified))) {
         plan.warnings
             .push("this point was found after a restore, and may be inconsistent".into());

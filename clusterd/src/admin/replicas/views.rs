@@ -1,6 +1,7 @@
 //! Describes replicas and their points for clients.
 
 use cluster_model::replica::{PointKind, Replica, ReplicaState};
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use cluster_model::{ClusterState, Snapshot, Vm};
 use proto::admin::{
     ReplicaListReply, ReplicaListRequest, ReplicaPlanned, ReplicaPoint, ReplicaRetention,
@@ -47,6 +48,7 @@ pub(super) fn point(snapshot: &Snapshot) -> ReplicaPoint {
         at_ms: snapshot.at_ms,
         kind: kind.to_owned(),
         quiesced: snapshot.quiesced,
+        suspect: snapshot.suspect,
     }
 }
 
@@ -69,11 +71,17 @@ fn view(state: &ClusterState, vm: &Vm, replica: &Replica, now_ms: u64) -> Replic
         newest_point_age_s: at_ms.map(|it| now_ms.saturating_sub(it) / 1_000),
         done_permille: done_permille.into(),
         confirmed: replica.peer.is_some_and(|it| it.term == replica.role.term),
+        verified_at_ms: replica.verification.verified_at_ms.unwrap_or(0),
+        verifying: replica.verification.is_requested(),
+        mismatch_at_ms: replica.verification.mismatch.map_or(0, |it| it.at_ms),
+        repairing: replica.verification.is_repairing(),
         sending: Some(ReplicaSending {
             every_s: Some(replica.options.every_s),
             quiesce: Some(replica.options.quiesce),
             bandwidth_max_bytes_s: Some(replica.options.bandwidth_max_bytes_s),
             allow_stop: Some(replica.role.consents),
+            verify_every_s: (state.level >= SAFE_DEFAULTS)
+                .then(|| replica.options.verify_period_s()),
         }),
         retention: Some(ReplicaRetention {
             keep: Some(replica.retention.count),

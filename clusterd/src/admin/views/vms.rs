@@ -235,6 +235,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         at_ms: known.at_ms,
         taken: known.taken,
         quiesced: known.quiesced,
+        suspect: known.suspect,
         memory: known.memory.is_some(),
         changes_only: known.keeps == SnapshotKind::Changes,
         used_bytes: None,

@@ -1,5 +1,7 @@
 //! Reads, reverts, merges and measures snapshots.
 
+use std::ops::Range;
+
 use cluster_model::node::flow::DiskPosition;
 use cluster_model::{ClusterState, Snapshot, SnapshotId, SnapshotKind, Token, Vm, VmId};
 use proto::broker as wire;
@@ -32,6 +34,15 @@ pub struct DiskPart {
     /// Limits the read to blocks written since this snapshot.
     pub since: Option<SnapshotId>,
     pub offset: u64,
+}
+
+/// A part of a disk as it is now.
+pub(crate) struct PresentPart {
+    /// The disk's number in the VM.
+    pub(crate) number: usize,
+    pub(crate) range: Range<u64>,
+    /// Limits the read to the blocks that this tracker lists.
+    pub(crate) since: Option<SnapshotId>,
 }
 
 impl Broker {
@@ -118,14 +129,22 @@ impl Broker {
             .map(drop)
     }
 
-    /// Reads the next part of a stopped VM's disk as it is now.
+    /// Reads the start of a part of a disk as it is now.
     pub(crate) async fn read_present(
         &self,
         state: &ClusterState,
         vm: &Vm,
         uid: u32,
-        (number, offset): (usize, u64),
+        part: PresentPart,
     ) -> Result<wire::ReadDiskReply, BrokerError> {
+        let (number, unknown) = (part.number, || no_disk(vm, part.number));
+        let since = part.since.map(|id| vm.snapshot(id).ok_or_else(unknown));
+        let since = match since.transpose()? {
+            // The VM has not run since that snapshot.
+            Some(since) if !since.is_made() => return Ok(wire::ReadDiskReply::default()),
+            Some(since) => Some(snapshot_file(since, number).ok_or_else(unknown)?),
+            None => None,
+        };
         let disk = vm.disks.get(number).ok_or_else(|| no_disk(vm, number))?;
         let volume = file(state, vm.id, disk, &self.relays)?.volume;
         let (path, backed) = self.disk_files(state, disk, uid)?;
@@ -134,8 +153,9 @@ impl Broker {
             path,
             backed,
             uid,
-            disk_bytes: disk.size_bytes,
-            offset,
+            disk_bytes: disk.size_bytes.min(part.range.end),
+            offset: part.range.start,
+            since,
             bytes_max: READ_BYTES,
             ..Default::default()
         };

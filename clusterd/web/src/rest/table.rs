@@ -176,6 +176,7 @@ pub fn routes() -> Vec<Route> {
         post("/v1/replicas/test", "ReplicaTest"),
         post("/v1/replicas/switch", "ReplicaSwitch"),
         post("/v1/replicas/failover", "ReplicaFailover"),
+        post("/v1/replicas/verify", "ReplicaVerify"),
 
         get("/v1/operations", "OperationList"),
         get("/v1/operations/{id}", "OperationWatch").named("OperationGet", "Returns an operation."),

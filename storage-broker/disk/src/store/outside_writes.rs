@@ -2,7 +2,7 @@
 //!
 //! A private file, the *stamp*, holds the disk's modification time after the last write under a token. Baton claims a newer
 //! token before it writes again, so another time without a newer token proves an outside write. A crash or a migration
-//! stores no stamp, and proves nothing.
+//! stores no stamp, and proves nothing. A replica's receiver keeps its token, and withdraws the stamp before it writes.
 
 use bytes::Bytes;
 use cluster_model::VolumeKind;
@@ -28,10 +28,14 @@ struct Stamp {
 
 impl Stamp {
     /// Takes note of the disk's present token and time.
-    fn observe(&mut self, (token, modified_ns): (u32, u64), trackers: &[u64], idle: Token) {
+    fn observe(&mut self, (token, modified_ns): (u32, u64), trackers: &[u64], idle: Option<Token>) {
         if token <= self.token && modified_ns != self.modified_ns {
             self.stale = trackers.to_vec();
         }
+        let Some(idle) = idle else {
+            (self.token, self.modified_ns) = (0, 0);
+            return;
+        };
         if token <= self.token.max(idle.0) {
             (self.token, self.modified_ns) = (self.token.max(token), modified_ns);
         }
@@ -48,13 +52,13 @@ fn stamp_files(volume: &VolumeRef, disk: &DiskPath) -> Option<[PrivatePath; 2]> 
 
 impl Store {
     /// Returns the trackers that have missed a write to a disk. A write since the last call makes all `trackers` stale.
-    /// Baton must have stopped writing under all tokens up to `idle`.
+    /// Baton must have stopped writing under all tokens up to `idle`; `None` means that it is about to write under the same one again.
     pub async fn stale_trackers(
         &self,
         volume: &VolumeRef,
         disk: &DiskPath,
         trackers: &[u64],
-        idle: Token,
+        idle: Option<Token>,
     ) -> Result<Vec<u64>, VolumeError> {
         let Some([file, draft]) = stamp_files(volume, disk) else {
             return Ok(Vec::new());
@@ -84,7 +88,7 @@ impl Store {
             };
             match save.await {
                 // A full volume must not prevent a backup.
-                Err(error) if stamp.stale == stored.stale => {
+                Err(error) if stamp.stale == stored.stale && idle.is_some() => {
                     tracing::warn!(%disk, %error, "cannot store the disk's modification time, so backups may miss writes by other programs");
                 }
                 saved => saved?,
@@ -120,7 +124,22 @@ mod tests {
             ("start after an outside write", (4, 35), 0, true),
             ("third stop", (6, 50), 6, true),
         ] {
-            stamp.observe(seen, &[7], Token(idle));
+            stamp.observe(seen, &[7], Some(Token(idle)));
+            assert_eq!(stamp.stale == [7], is_stale, "{event}");
+        }
+    }
+
+    #[test]
+    fn an_announced_write_under_the_same_token_makes_nothing_stale() {
+        let (mut stamp, idle) = (Stamp::default(), Some(Token(1)));
+        for (event, modified_ns, idle, is_stale) in [
+            ("end of a pass", 10, idle, false),
+            ("first part", 10, None, false),
+            ("second part", 20, None, false),
+            ("end of the next pass", 30, idle, false),
+            ("first part after an outside write", 40, None, true),
+        ] {
+            stamp.observe((1, modified_ns), &[7], idle);
             assert_eq!(stamp.stale == [7], is_stale, "{event}");
         }
     }

@@ -68,8 +68,12 @@ impl Replicas {
         if site.log.incoming.is_none() {
             site.log.base = Some(incoming.pass);
             if incoming.is_exact {
-                site.volume.point = site.volume.disk;
-                state.history.has_wrong_point |= site.volume.disk != incoming.instant;
+                // Damage that has not been found yet spoils a point, which is then marked.
+                let is_suspect = state.history.is_damaged && !state.history.has_mismatch;
+                if !is_suspect {
+                    site.volume.point = site.volume.disk;
+                    state.history.has_wrong_point |= site.volume.disk != incoming.instant;
+                }
             }
         }
         Some(())
@@ -142,7 +146,7 @@ impl State {
         Some(())
     }
 
-    fn can_send(&self, id: SiteId) -> bool {
+    pub(super) fn can_send(&self, id: SiteId) -> bool {
         let site = &self.sites[id];
         self.is_primary(id) && site.is_recorded() && !site.volume.reverts
     }

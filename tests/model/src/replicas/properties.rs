@@ -6,13 +6,14 @@ use super::state::{SITES, State};
 /// A named predicate.
 pub(super) type Condition = (&'static str, fn(&Replicas, &State) -> bool);
 
-pub(super) const INVARIANTS: [Condition; 6] = [
+pub(super) const INVARIANTS: [Condition; 7] = [
     ONE_COPY,
     LASTING_ROLE,
     CONSENTED,
     NO_LOST_WRITE,
     EXACT_POINT,
     ONE_INSTANT,
+    TRUE_MISMATCH,
 ];
 
 /// A site may run a superseded copy if it had power at the failover, if its wait has ended, or if it does not consent.
@@ -55,6 +56,15 @@ pub(super) const ONE_INSTANT: Condition = (
         })
     },
 );
+
+pub(super) const TRUE_MISMATCH: Condition = ("only damage causes a mismatch", |_, state| {
+    !state.history.has_false_mismatch
+});
+
+pub(super) const REPAIRED: Condition = ("a damaged block is found and repaired", |_, state| {
+    let [first, second] = state.sites.map(|it| it.volume);
+    state.history.has_mismatch && first.disk == second.disk && first.disk == second.point
+});
 
 pub(super) const CAUGHT_UP: Condition = ("the replica has every write", |_, state| {
     let [first, second] = state.sites.map(|it| it.volume);

@@ -49,6 +49,10 @@ pub(crate) enum Rule {
     RevertBeforeStart,
     /// A former primary keeps its disk as a point before it records its new role.
     KeepOwnWrites,
+    /// A verification skips the blocks that the base's tracker lists.
+    SkipWrittenBlocks,
+    /// The pass after a mismatch is a comparison.
+    MismatchDropsBase,
 }
 
 impl Rule {
@@ -69,7 +73,9 @@ impl Rule {
             | Rule::CheckBase
             | Rule::CheckPass
             | Rule::CheckPosition
-            | Rule::PointNeedsSnapshot => properties::EXACT_POINT,
+            | Rule::PointNeedsSnapshot
+            | Rule::MismatchDropsBase => properties::EXACT_POINT,
+            Rule::SkipWrittenBlocks => properties::TRUE_MISMATCH,
             Rule::TakeoverEndsPass
             | Rule::RevertBeforeStart
             | Rule::RecoveryFindsReplica
@@ -89,6 +95,7 @@ impl Rule {
             Rule::HoldUnknownRole | Rule::PeerNamesPrimary | Rule::FormerReplicaReverts => {
                 scenarios::UNKNOWN_ROLE
             }
+            Rule::SkipWrittenBlocks | Rule::MismatchDropsBase => scenarios::DAMAGE,
             Rule::StopNeedsConsent => scenarios::NO_CONSENT,
             Rule::FailoverWithdrawsConsent => scenarios::FORGERY,
             Rule::RestoreDropsTrackers

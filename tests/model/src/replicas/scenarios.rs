@@ -25,13 +25,15 @@ pub(super) struct Budget {
     pub(super) consents: u8,
     pub(super) forgeries: u8,
     pub(super) power_losses: u8,
+    pub(super) damages: u8,
+    pub(super) samples: u8,
     /// For each site.
     pub(super) restores: [u8; 2],
     /// For each site, the scans and the restores from before the replica.
     pub(super) lost_records: [u8; 2],
 }
 
-pub(super) const ALL: [Scenario; 11] = [
+pub(super) const ALL: [Scenario; 12] = [
     CYCLES,
     ROLES,
     GOING_BACK,
@@ -43,6 +45,7 @@ pub(super) const ALL: [Scenario; 11] = [
     UNKNOWN_ROLE,
     NO_CONSENT,
     FORGERY,
+    DAMAGE,
 ];
 
 const NOTHING: Budget = Budget {
@@ -53,6 +56,8 @@ const NOTHING: Budget = Budget {
     consents: 0,
     forgeries: 0,
     power_losses: 0,
+    damages: 0,
+    samples: 0,
     restores: [0, 0],
     lost_records: [0, 0],
 };
@@ -183,5 +188,18 @@ pub(super) const FORGERY: Scenario = Scenario {
         ..NOTHING
     },
     goals: &[goal::TAKEN_OVER],
+    ..CYCLES
+};
+
+pub(super) const DAMAGE: Scenario = Scenario {
+    name: "damaged replica",
+    budget: Budget {
+        writes: 2,
+        passes: 2,
+        damages: 1,
+        samples: 1,
+        ..NOTHING
+    },
+    goals: &[goal::REPAIRED],
     ..CYCLES
 };

@@ -19,6 +19,8 @@ pub(crate) struct State {
     pub(super) sites: [Site; 2],
     /// The two latest blocks, newest first.
     pub(super) link: [Option<Part>; 2],
+    /// The block that the primary has read for a verification.
+    pub(super) sample: Option<Sample>,
     /// The latest pass ID. It stands for random IDs, which never repeat.
     pub(super) last_id: PassId,
     pub(super) budget: Budget,
@@ -124,6 +126,12 @@ pub(super) struct Part {
     pub(super) is_exact: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Sample {
+    pub(super) base: PassId,
+    pub(super) value: u8,
+}
+
 /// Facts that no site reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
@@ -143,6 +151,9 @@ pub(super) struct History {
     pub(super) has_lost_write: bool,
     pub(super) has_wrong_point: bool,
     pub(super) has_forced_stop: bool,
+    pub(super) is_damaged: bool,
+    pub(super) has_mismatch: bool,
+    pub(super) has_false_mismatch: bool,
 }
 
 impl State {
@@ -182,6 +193,7 @@ impl State {
         State {
             sites: [site(consents, true), site(true, false)],
             link: [None; 2],
+            sample: None,
             last_id: 0,
             budget,
             history,

@@ -35,11 +35,14 @@ pub(super) enum Action {
     Send,
     Receive(usize),
     Acknowledge,
+    Damage,
+    Sample,
+    Compare,
     Revert,
 }
 
 impl Action {
-    pub(super) const ALL: [Action; 26] = [
+    pub(super) const ALL: [Action; 29] = [
         Action::Start,
         Action::Stop,
         Action::FailOver,
@@ -65,6 +68,9 @@ impl Action {
         Action::Receive(0),
         Action::Receive(1),
         Action::Acknowledge,
+        Action::Damage,
+        Action::Sample,
+        Action::Compare,
         Action::Revert,
     ];
 
@@ -112,6 +118,9 @@ impl fmt::Display for Step {
             Action::Receive(0) => "writes the latest block",
             Action::Receive(_) => "writes the previous block",
             Action::Acknowledge => "learns that its pass is complete",
+            Action::Damage => "has a block damaged by its storage",
+            Action::Sample => "reads a block to verify it",
+            Action::Compare => "compares that block with the replica's",
             Action::Revert => "reverts to its newest point",
         })
     }

@@ -100,6 +100,19 @@ fn recovered_log_runs_a_second_or_half_written_copy() {
     }
 }
 
+#[test]
+fn verification_raises_a_false_alarm_or_repairs_nothing() {
+    for (rule, harm) in [
+        ("SkipWrittenBlocks", "only damage causes a mismatch"),
+        ("MismatchDropsBase", "a point equals the sender's disk"),
+    ] {
+        let output = protocol_model(&["--replicas", rule]);
+        assert!(output.status.success());
+        let said = text(&output.stdout);
+        assert!(said.contains(&format!("broken: {harm}")), "{said}");
+    }
+}
+
 /// The longest expected counterexample.
 const STEPS_MAX: u64 = 30;
 

@@ -7,7 +7,7 @@ mod aging;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use rand::{Rng, RngExt};
 use test_servers::host;
@@ -21,8 +21,12 @@ use crate::setup::run_in;
 const BLOCK_BYTES: u64 = 64 << 10;
 /// 2 MiB/s of whole blocks.
 const WRITE_INTERVAL: Duration = Duration::from_micros(31_250);
-/// The part of the disk that has data, and that the load overwrites.
+/// The size of the disk that the load overwrites. It is full of data.
 const SPAN_BYTES: u64 = 512 << 20;
+/// Half of the disk is verified in each cycle, at four times the default rate for 1 TiB.
+const VERIFY_EVERY: &str = "70s";
+/// The length of a round with that setting.
+const VERIFICATION_ROUND: Duration = Duration::from_secs(60);
 const CYCLE: Duration = Duration::from_secs(30);
 
 #[derive(Parser)]
@@ -30,8 +34,8 @@ pub struct Args {
     /// Measured cycles, and failovers of each size.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// Instead, run this many cycles in quick succession, and compare the last ones with the first.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(50..))]
+    /// Instead, run this many cycles in quick succession, and compare the memory with that after as many other log entries.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(64..))]
     cycles: Option<u16>,
 }
 
@@ -60,7 +64,7 @@ pub fn run(args: Args, result: &mut figures::Result) -> anyhow::Result<()> {
     })
 }
 
-/// Shapes and counts what the first site sends to the second, and counts what its NFS server sends.
+/// Shapes and counts what the first site sends to the second. Also counts the answers, and what its NFS server sends.
 fn limit_link(pair: &Pair) -> anyhow::Result<()> {
     let [east, west] = &pair.0;
     let (from, to) = (
@@ -80,9 +84,10 @@ fn limit_link(pair: &Pair) -> anyhow::Result<()> {
             "tc filter add dev lo parent 1: protocol ip u32 match ip src {from} match ip dst {to} flowid 1:1"
         ),
         format!(
-            "nft add table ip bench; add counter ip bench link; add counter ip bench read; \
+            "nft add table ip bench; add counter ip bench link; add counter ip bench back; add counter ip bench read; \
              add chain ip bench received {{ type filter hook input priority 0; }}; \
              add rule ip bench received ip saddr {from} ip daddr {to} counter name link; \
+             add rule ip bench received ip saddr {to} ip daddr {from} counter name back; \
              add rule ip bench received ip saddr {server} counter name read"
         ),
     ] {
@@ -165,7 +170,7 @@ async fn cycles(pair: &Pair, rounds: u32, result: &mut figures::Result) -> anyho
     let [east, west] = &pair.0;
     let mut exports = Vec::new();
     for vm in ["db", "plain"] {
-        create(east, vm, "--disk vol-a:10GiB").await?;
+        create(east, vm, &format!("--disk vol-a:{SPAN_BYTES}B")).await?;
         let export = Export::open(east, vm).await?;
         for offset in (0..SPAN_BYTES).step_by(8 << 20) {
             export.write(0, offset, &vec![1; 8 << 20]).await?;
@@ -173,6 +178,9 @@ async fn cycles(pair: &Pair, rounds: u32, result: &mut figures::Result) -> anyho
         exports.push(export);
     }
     replicate(pair, "db").await?;
+    east.does(&format!("replica set db --verify-every {VERIFY_EVERY}"))
+        .await?;
+    let mut link_rates = Vec::new();
     let (mut lags, mut sent, mut latencies) = (Vec::new(), Vec::new(), Vec::new());
     // The first round only brings the load's data to the link.
     for round in 0..=rounds {
@@ -191,16 +199,39 @@ async fn cycles(pair: &Pair, rounds: u32, result: &mut figures::Result) -> anyho
         if round > 0 {
             lags.push(lag_s);
             sent.push(link / changed);
+            link_rates.push(link / CYCLE.as_secs_f64());
             latencies.push(ours_ms / plain_ms);
         }
     }
     result.add_rounds("replica_lag_s", &lags, "s");
     result.add_rounds("sent_over_changed", &sent, "×");
     result.add_rounds("write_latency_over_plain", &latencies, "×");
+    let verification_rate =
+        verification_bytes(east, &exports[0]).await? / VERIFICATION_ROUND.as_secs_f64();
+    let shares = Vec::from_iter(link_rates.iter().map(|it| 100.0 * verification_rate / it));
+    result.add_rounds("verification_share_of_link", &shares, "%");
     for export in exports {
         export.close().await?;
     }
     east.does("-y replica delete db").await.map(drop)
+}
+
+/// The traffic in both directions during one round without passes, including the clusters' periodic reports.
+async fn verification_bytes(east: &TestCluster, export: &Export) -> anyhow::Result<f64> {
+    east.does("replica set db --every 1d --verify-every 30s")
+        .await?;
+    // A slice lists the blocks that were written since the last pass.
+    load(export).await?;
+    let mut totals = Vec::new();
+    for _ in 0..2 {
+        let before = east.replica("db").await?.verified_at_ms;
+        let view = east
+            .replica_when("db", "the end of a round", |it| it.verified_at_ms > before)
+            .await?;
+        ensure!(view.mismatch_at_ms == 0, "{view:?}");
+        totals.push(counted_bytes(east, "link")? + counted_bytes(east, "back")?);
+    }
+    Ok(totals[1] - totals[0])
 }
 
 /// Each failover has its own running guest, which writes only its small first disk.

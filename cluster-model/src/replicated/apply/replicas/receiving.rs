@@ -173,6 +173,7 @@ impl ClusterState {
         receiving.pass = (!is_complete).then_some(pass);
         if is_complete {
             receiving.base = Some(pass.id);
+            self.pass_verified(entry, vm, &pass)?;
         }
         Ok(())
     }

@@ -31,7 +31,11 @@ impl Replica {
         let plausible = known..=self.role.term + TERMS_AHEAD_MAX;
         let role = report.role.filter(|it| plausible.contains(&it.term));
         (after.peer, after.is_abandoned) = (role.or(self.peer), false);
-        if role.is_some_and(|it| it.term == self.role.term) && !self.is_primary() {
+        let is_in_term = role.is_some_and(|it| it.term == self.role.term);
+        if is_in_term {
+            after.share_verification(report.verification);
+        }
+        if is_in_term && !self.is_primary() {
             after.problem = report.problem.as_deref().map(printable);
             if report.options.check().is_ok() {
                 after.options = report.options;
@@ -73,8 +77,9 @@ impl ClusterState {
         for report in reports {
             if let Some((vm, replica)) = self.replica_with(cluster, report.id) {
                 let is_first = replica.peer.is_none();
-                let (vm, after) = (vm.id, replica.after(report));
+                let (vm, before, after) = (vm.id, replica.verification, replica.after(report));
                 *self.replica_mut(vm)? = after;
+                self.verification_heard(entry, vm, &before)?;
                 self.follow_peer(entry, vm)?;
                 if is_first {
                     self.hold_disputed(entry, vm);

@@ -38,7 +38,8 @@ impl ClusterState {
         // The guest would be down while its disks are compared, or while the link catches up.
         let open = replica.sending.pass.map_or(PassId(0), |it| it.id);
         let has_base = known.pass_bases(open).next().is_some();
-        if replica.sending.point_at_ms.is_none() || replica.sending.is_behind || !has_base {
+        let is_behind = replica.sending.is_behind || replica.verification.is_repairing();
+        if replica.sending.point_at_ms.is_none() || is_behind || !has_base {
             return wait_for(Some(text!(SwitchWithoutPoint, name, cluster)));
         }
         let switch = PlannedSwitch {

@@ -11,18 +11,20 @@ import { toast } from "../../ui/toast";
 
 export type Replica = Schema<"ReplicaView">;
 
+const mark = (point?: Schema<"ReplicaPoint">) => (point?.suspect ? ", suspect" : "");
+
 /** Returns a field that chooses a point, and the request and flags that use the choice. */
 function usePoint({ vm, points }: Replica) {
   const [name, setName] = useState("");
   const newest = points.findLast(({ kind }) => kind !== "unverified") ?? points.at(-1);
   const options = points
     .filter(({ kind }) => kind !== "latest")
-    .map(({ name, at, kind }): Option<string> => [name, `${dateTime(at)} (${relative(at)}, ${kind})`])
+    .map((it): Option<string> => [it.name, `${dateTime(it.at)} (${relative(it.at)}, ${it.kind}${mark(it)})`])
     .reverse();
   const field = (
     <SelectField
       label="Recovery point"
-      options={[["", `The newest (${relative(newest?.at ?? null)})`], ...options]}
+      options={[["", `The newest (${relative(newest?.at ?? null)}${mark(newest)})`], ...options]}
       value={name}
       onChange={setName}
     />
@@ -72,6 +74,17 @@ export function FailoverDialog({ replica }: { replica: Replica }) {
     </FormDialog>
   );
 }
+
+export const verify = ({ vm, remote }: Replica) =>
+  confirm({
+    title: `Verify the replica of ${vm}`,
+    text: `This cluster and ${remote} read all disks at full speed. A new point repairs any difference.`,
+    action: "Verify",
+    operation: "ReplicaVerify",
+    command: clusterctl("replica verify", [vm]),
+    run: () => call("ReplicaVerify", { body: { selection: { vms: [vm] } } }),
+    done: `Verifying ${vm}`,
+  });
 
 export const switchOver = ({ vm, remote }: Replica) =>
   confirm({

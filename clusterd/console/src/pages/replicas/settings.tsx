@@ -30,6 +30,7 @@ const booleanFlag = (name: string, value: boolean, old: boolean) => ({ [`${name}
 function useSending(old?: Schema<"ReplicaSending"> | null) {
   const initial = {
     every: durationText(old?.every_s ?? 300),
+    verifyEvery: old?.verify_every_s ? durationText(old.verify_every_s) : "",
     bandwidth: old?.bandwidth_max_bytes_s ? `${sizeText(old.bandwidth_max_bytes_s)}/s` : "",
     quiesce: old?.quiesce ?? false,
     allowStop: old?.allow_stop ?? true,
@@ -41,6 +42,7 @@ function useSending(old?: Schema<"ReplicaSending"> | null) {
         <DurationField required label="Interval" hint="From 30s to 1d." {...field("every")} />
         <BandwidthField label="Bandwidth per VM" placeholder="No limit" {...field("bandwidth")} />
       </FieldRow>
+      <DurationField label="Verify all disks within" placeholder="7d" {...field("verifyEvery")} />
       <CheckField label="Freeze the file systems for each point" hint="Needs the guest agent." {...field("quiesce")} />
       <CheckField label="Let the remote stop the VM here after its failover" {...field("allowStop")} />
     </>
@@ -48,11 +50,13 @@ function useSending(old?: Schema<"ReplicaSending"> | null) {
   const request = {
     every_s: parseDuration(values.every),
     bandwidth_max_bytes_s: parseRate(values.bandwidth) ?? 0,
+    verify_every_s: parseDuration(values.verifyEvery),
     quiesce: values.quiesce,
     allow_stop: values.allowStop,
   };
   const flags = {
     every: values.every,
+    "verify-every": values.verifyEvery,
     bandwidth: values.bandwidth || (initial.bandwidth && "off"),
     ...booleanFlag("quiesce", values.quiesce, initial.quiesce),
     ...booleanFlag("allow-stop", values.allowStop, initial.allowStop),

@@ -30,10 +30,11 @@ export function Snapshots({ vm }: { vm: Vm }) {
     {
       title: "Name",
       value: ({ name }) => name,
-      cell: ({ name, taken, schedule }) => (
+      cell: ({ name, taken, schedule, suspect }) => (
         <span class="row">
           <strong>{name}</strong>
           {schedule && <Badge tone="neutral">Scheduled</Badge>}
+          {suspect && <Badge tone="warn">Suspect</Badge>}
           {!taken && <Badge tone="info">Being taken</Badge>}
           {name === vm.reverts_to && <Badge tone="warn">Revert pending</Badge>}
         </span>
