@@ -68,6 +68,13 @@ fn reserve_third_octet() -> anyhow::Result<u8> {
     anyhow::bail!("250 processes of this host run test clusters")
 }
 
+/// Returns the first three address octets of a new cluster, and those of its relay.
+pub(crate) fn reserve_subnets() -> anyhow::Result<[[u8; 3]; 2]> {
+    let third = reserve_third_octet()?;
+    let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
+    Ok([[127, second, third], [127, second + 1, third]])
+}
+
 /// Shifts the wall clock of the processes that read `clock_file`.
 pub fn shift_wall_clock(clock_file: &Path, shift_ns: i64) -> anyhow::Result<()> {
     Ok(host_util::clock::write_shifts(clock_file, 0, shift_ns)?)
@@ -86,12 +93,11 @@ impl TestCluster {
     ) -> anyhow::Result<(TestCluster, T)> {
         let folder = tempfile::Builder::new().prefix("baton-test-").tempdir()?;
         let _during_start = Reaper::start(folder.path())?;
-        let third = reserve_third_octet()?;
-        let second = 100 + NEXT.fetch_add(1, Ordering::Relaxed) % 64 * 2;
+        let [subnet, relay_subnet] = reserve_subnets()?;
         let timing = setup.leases.settings();
         let mut plan = Plan {
             folder: folder.path().join("cluster"),
-            subnet: [127, second, third],
+            subnet,
             memory_mib: setup.memory_mib,
             cpus: 4,
             fast: setup.leases != Leases::Standard,
@@ -102,7 +108,7 @@ impl TestCluster {
                 trash_retention_s: (!setup.trash).then_some(1),
                 ..Settings::default()
             }),
-            relay: setup.relay.then_some([127, second + 1, third]),
+            relay: setup.relay.then_some(relay_subnet),
             failpoints: true,
             bridge: setup.bridge.clone(),
             environment: setup.environment.clone(),

@@ -10,13 +10,14 @@
 //!
 //! An *extended* run adds a second cluster, disasters and wrong clocks, and follows the advice of alerts and errors.
 //! With `--servers`, Samba and Ceph provide two more volumes, and a mock array fences the LUN. With `--recovery`, the
-//! cluster loses its state or single files, and must rely on its volumes.
+//! cluster loses its state or single files, and must rely on its volumes. `--replicas` is a run of its own; see `replicas`.
 
 mod actions;
 mod advice;
 mod checks;
 pub mod client;
 pub mod cluster;
+mod controls;
 pub mod export;
 mod faults;
 mod guest;
@@ -40,11 +41,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use host_util::lock::MutexExt;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use actions::Deck;
-use client::Client;
+use client::{Client, Log};
+use cluster::Cluster;
 use faults::{SMALL_VOLUME, SmallFileSystem};
 use servers::Servers;
 use world::{NODES, SPARE_VOLUME, Setup, VOLUMES, World};
@@ -64,8 +67,9 @@ pub struct Options {
     /// Run this many consecutive backups of a VM with one snapshot, instead of random steps.
     #[arg(long, conflicts_with = "steps")]
     backups: Option<usize>,
-    /// Replicate one VM to a second cluster, and compare its recovery points, instead of the other actions.
-    #[arg(long, conflicts_with_all = ["backups", "extended", "servers", "recovery", "only"])]
+    /// Replicate one VM to a second cluster, and compare its recovery points, instead of the other actions. Each
+    /// cluster has one node, or three with --servers.
+    #[arg(long, group = "kind", conflicts_with_all = ["backups", "extended"])]
     replicas: bool,
     /// Add a second cluster, disasters, backup schedules, clock steps, discards and NICs.
     #[arg(long, conflicts_with = "backups")]
@@ -74,13 +78,13 @@ pub struct Options {
     #[arg(long)]
     servers: bool,
     /// Add recoveries from the volumes, and lost auxiliary files.
-    #[arg(long, conflicts_with_all = ["backups", "extended"])]
+    #[arg(long, group = "kind", conflicts_with_all = ["backups", "extended"])]
     recovery: bool,
-    /// Run the actions of --recovery on this volume, and start no server for another.
-    #[arg(long, requires = "recovery", value_parser = VOLUMES)]
+    /// Run the actions of --recovery or --replicas on this volume, and start no server for another.
+    #[arg(long, requires = "kind", value_parser = VOLUMES)]
     volume: Option<String>,
-    /// Start only one node, which is enough for the actions of --recovery.
-    #[arg(long, requires_all = ["recovery", "only"])]
+    /// Start only one node, which is enough for the actions of --recovery, and for most of --replicas.
+    #[arg(long, requires_all = ["kind", "only"])]
     single_node: bool,
     /// Run only these actions.
     #[arg(
@@ -107,8 +111,7 @@ pub struct Options {
 /// Runs the test and returns its summary.
 pub fn run(options: &Options) -> anyhow::Result<String> {
     if options.replicas {
-        let run = replicas::play(options.seed, options.steps.unwrap_or(200));
-        return tokio::runtime::Runtime::new()?.block_on(run);
+        return replicas::play(options);
     }
     let deck = Deck::new(options)?;
     let names: Vec<&str> = actions::names()
@@ -138,17 +141,7 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
         .into_iter()
         .find(|it| Some(*it) == options.volume.as_deref());
     // The servers must start in the last network namespace that this thread enters.
-    let servers = match isolated {
-        Some(Ok(())) => Servers::start(&Client::new(&programs, folder.path()), volume),
-        Some(Err(error)) => {
-            host_util::skip!(
-                "the SMB share, the RBD pool and the fenced LUN",
-                "{error:#}"
-            );
-            Servers::default()
-        }
-        None => Servers::default(),
-    };
+    let servers = start_servers(isolated, &Client::new(&programs, folder.path()), volume);
     let setup = Setup {
         programs,
         patience: Duration::from_secs(options.patience),
@@ -215,7 +208,31 @@ fn play(options: &Options, deck: &Deck) -> anyhow::Result<String> {
             world.refusals,
             world.own_volumes().join(", ")
         )),
-        Err(error) => bail!(report(&world, options, deck, &folder.keep(), &error)?),
+        Err(error) => {
+            let other = world.sites.other.as_ref().map(|site| &site.cluster);
+            let clusters: Vec<&Cluster> = other.into_iter().chain([&world.cluster]).collect();
+            let steps = deck.round_steps();
+            bail!(report(&clusters, options, steps, &folder.keep(), &error)?)
+        }
+    }
+}
+
+/// Starts the servers for all volumes or for one. `isolated` is the result of [`servers::isolate`], if they are wanted.
+fn start_servers(
+    isolated: Option<anyhow::Result<()>>,
+    client: &Client,
+    volume: Option<&str>,
+) -> Servers {
+    match isolated {
+        Some(Ok(())) => Servers::start(client, volume),
+        Some(Err(error)) => {
+            host_util::skip!(
+                "the SMB share, the RBD pool and the fenced LUN",
+                "{error:#}"
+            );
+            Servers::default()
+        }
+        None => Servers::default(),
     }
 }
 
@@ -241,19 +258,19 @@ fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Resul
             Some(_) => step(
                 world,
                 options,
-                format!("backup {number}"),
+                &format!("backup {number}"),
                 World::nightly_backup,
             )?,
             None if world.skipped.contains(action.name) => continue,
             None => {
                 world.watch.take_if(|_| action.is_disaster());
                 let title = format!("step {number}: {}", action.name);
-                step(world, options, title, action.perform)?;
+                step(world, options, &title, action.perform)?;
             }
         }
         performed += 1;
     }
-    step(world, options, "final check".into(), |world| {
+    step(world, options, "final check", |world| {
         world.check_everything(&initial_files)
     })?;
     let is_whole_run = options.only.is_empty() && options.backups.is_none();
@@ -262,7 +279,7 @@ fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Resul
             .cluster
             .client
             .log
-            .get_mut()
+            .locked()
             .push(invariants::PROVOCATIONS.into());
         world.provoke()?;
     }
@@ -272,42 +289,49 @@ fn run_steps(world: &mut World, options: &Options, deck: &Deck) -> anyhow::Resul
 fn step(
     world: &mut World,
     options: &Options,
-    title: String,
+    title: &str,
     perform: impl FnOnce(&mut World) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let log = world.cluster.client.log.get_mut();
-    let first_line = log.len();
-    log.push(title.clone());
+    let log = world.cluster.client.log.clone();
     world.is_disturbed = false;
-    world.step_began = Instant::now();
+    logged_step(&log, options, title, |first_line| {
+        perform(world)?;
+        world.check_step()?;
+        world.check_recoverable(first_line)
+    })
+}
+
+/// Logs and prints a step. `perform` gets the number of the step's first line in the log.
+fn logged_step(
+    log: &Log,
+    options: &Options,
+    title: &str,
+    perform: impl FnOnce(usize) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (began, first_line) = (Instant::now(), log.locked().len());
+    log.locked().push(title.into());
     if !options.verbose {
         eprintln!("{title}");
     }
-    let result = perform(world)
-        .and_then(|()| world.check_step())
-        .and_then(|()| world.check_recoverable(first_line));
+    let result = perform(first_line);
     if options.verbose {
-        let lines = world.cluster.client.log.borrow()[first_line..].join("\n");
-        eprintln!(
-            "{lines}\n    ({} ms)",
-            world.step_began.elapsed().as_millis()
-        );
+        let lines = log.locked()[first_line..].join("\n");
+        eprintln!("{lines}\n    ({} ms)", began.elapsed().as_millis());
     }
     result.with_context(|| format!("{title} failed"))
 }
 
 /// Saves the whole log in `folder`, and describes the failure.
 fn report(
-    world: &World,
+    clusters: &[&Cluster],
     options: &Options,
-    deck: &Deck,
+    round_steps: usize,
     folder: &Path,
     error: &anyhow::Error,
 ) -> anyhow::Result<String> {
-    let log = world.cluster.client.log.borrow();
+    let log = clusters[0].client.log.locked().clone();
     std::fs::write(folder.join("steps.log"), log.join("\n"))?;
-    let other = world.sites.other.as_ref().map(|site| &site.cluster);
-    for cluster in other.into_iter().chain([&world.cluster]) {
+    for cluster in clusters {
         if let Err(error) = cluster.save_servers() {
             eprintln!("cannot keep the servers' files: {error:#}");
         }
@@ -333,9 +357,10 @@ fn report(
     )?;
     match (options.backups, options.steps) {
         (Some(backups), _) => write!(report, " --backups {backups}")?,
-        (None, steps) => write!(report, " --steps {}", steps.unwrap_or(deck.round_steps()))?,
+        (None, steps) => write!(report, " --steps {}", steps.unwrap_or(round_steps))?,
     }
     let flags = [
+        ("replicas", options.replicas),
         ("extended", options.extended),
         ("servers", options.servers),
         ("recovery", options.recovery),

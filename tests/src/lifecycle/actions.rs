@@ -27,12 +27,12 @@ use self::lost_files::Auxiliary;
 use super::Options;
 use super::world::World;
 
-/// One kind of step.
-pub struct Action {
+/// One kind of step, in a run whose state is `W`.
+pub struct Action<W = World> {
     pub name: &'static str,
     /// The number of copies in the deck. An action with none is a case of another, and runs only if it is selected.
     copies: usize,
-    pub perform: fn(&mut World) -> anyhow::Result<()>,
+    pub perform: fn(&mut W) -> anyhow::Result<()>,
 }
 
 impl Action {
@@ -45,11 +45,11 @@ impl Action {
     }
 }
 
-const fn action(
+pub const fn action<W>(
     name: &'static str,
     copies: usize,
-    perform: fn(&mut World) -> anyhow::Result<()>,
-) -> Action {
+    perform: fn(&mut W) -> anyhow::Result<()>,
+) -> Action<W> {
     Action {
         name,
         copies,
@@ -127,12 +127,18 @@ const WITH_SERVERS: &[Action] = &[
 const RECOVERY: &[Action] = &[
     action("take-over", 1, World::take_over),
     action("lose-file", 2, World::lose_any_file),
-    action("lose-map", 0, |it| it.lose_file(Auxiliary::BlockMap)),
-    action("lose-record", 0, |it| it.lose_file(Auxiliary::Record)),
-    action("lose-definition", 0, |it| {
+    action("lose-map", 0, |it: &mut World| {
+        it.lose_file(Auxiliary::BlockMap)
+    }),
+    action("lose-record", 0, |it: &mut World| {
+        it.lose_file(Auxiliary::Record)
+    }),
+    action("lose-definition", 0, |it: &mut World| {
         it.lose_file(Auxiliary::Definition)
     }),
-    action("lose-image", 0, |it| it.lose_file(Auxiliary::Image)),
+    action("lose-image", 0, |it: &mut World| {
+        it.lose_file(Auxiliary::Image)
+    }),
     action("large-disk", 1, World::copy_large_disk),
     action("lose-data-map", 1, World::lose_data_map),
     action("lose-key-record", 1, World::lose_key_record),
@@ -153,7 +159,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// The actions of one round.
-pub struct Deck(Vec<&'static Action>);
+pub struct Deck<W: 'static = World>(Vec<&'static Action<W>>);
 
 impl Deck {
     /// A deck of the actions that the options select.
@@ -175,6 +181,13 @@ impl Deck {
                 bail!("{name} needs {requirement}");
             }
         }
+        Deck::select(actions, only)
+    }
+}
+
+impl<W: 'static> Deck<W> {
+    /// A deck of all these actions, or of those that `only` names.
+    pub fn select(mut actions: Vec<&'static Action<W>>, only: &[String]) -> anyhow::Result<Self> {
         let available: Vec<&str> = actions.iter().map(|action| action.name).collect();
         for name in only {
             let name = name.as_str();
@@ -187,12 +200,12 @@ impl Deck {
         actions.retain(|action| only.is_empty() || only.iter().any(|name| name == action.name));
         let copies_min = usize::from(!only.is_empty());
         let copies =
-            |action: &'static Action| std::iter::repeat_n(action, action.copies.max(copies_min));
+            |action: &'static Action<W>| std::iter::repeat_n(action, action.copies.max(copies_min));
         Ok(Deck(actions.into_iter().flat_map(copies).collect()))
     }
 
     /// The endless sequence of actions for a seed.
-    pub fn sequence(&self, seed: u64) -> impl Iterator<Item = &'static Action> {
+    pub fn sequence(&self, seed: u64) -> impl Iterator<Item = &'static Action<W>> {
         let mut random = StdRng::seed_from_u64(seed);
         let deal = move || {
             let mut deck = self.0.clone();

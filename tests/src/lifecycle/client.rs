@@ -1,15 +1,16 @@
 //! Runs `clusterctl` of the build under test, and logs every command that changes something.
 
-use std::cell::RefCell;
 use std::fmt;
 use std::fs::File;
 use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use host_util::lock::MutexExt;
 use serde_json::Value;
 
 use super::reader::Reader;
@@ -21,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Set on SIGINT and SIGTERM. Every wait then fails, so that the cluster is shut down on the way out.
 pub(super) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
+/// The titles of a run's steps, each followed by its indented commands. All clusters of the run share it.
+pub(super) type Log = Arc<Mutex<Vec<String>>>;
+
 /// A `clusterctl` that knows only the test's own cluster.
 #[derive(Debug)]
 pub struct Client {
@@ -30,7 +34,7 @@ pub struct Client {
     pub(super) variables: Vec<(&'static str, String)>,
     /// The limit of a command or a wait.
     pub patience: Duration,
-    pub(super) log: RefCell<Vec<String>>,
+    pub(super) log: Log,
     /// Precedes each line of the log, to tell two clusters apart.
     pub(super) label: String,
     /// Answers some queries in place of `clusterctl`.
@@ -63,7 +67,7 @@ pub struct Invocation {
     line: String,
     stdout: File,
     stderr: File,
-    deadline: Instant,
+    pub(super) deadline: Instant,
 }
 
 impl Client {
@@ -78,7 +82,7 @@ impl Client {
                 folder.join("none").display().to_string(),
             )],
             patience: PATIENCE,
-            log: RefCell::default(),
+            log: Log::default(),
             label: String::new(),
             reader: None,
         }
@@ -198,9 +202,7 @@ impl Client {
 
     /// Adds a line to the current step's log.
     pub(super) fn note(&self, line: impl fmt::Display) {
-        self.log
-            .borrow_mut()
-            .push(format!("    {}{line}", self.label));
+        self.log.locked().push(format!("    {}{line}", self.label));
     }
 
     /// Repeats `check` until it succeeds, and fails with its last error if that takes too long.

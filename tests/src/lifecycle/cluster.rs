@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, ensure};
 use clusterctl::local::{LocalCluster, Member, processes_of};
 use host_util::testing::wait_until_blocking;
-use host_util::{clock, failpoint};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,11 +22,11 @@ use super::world::{LOCAL_VOLUME, LUN_VOLUME, NODES};
 /// The NFS volume that `dev up` creates.
 pub const NFS_VOLUME: &str = "vol-a";
 pub(super) const LUN_BYTES: u64 = 16 << 30;
-/// The files through which a test controls all nodes of a cluster.
-const CLOCK_FILE: &str = "clock";
-const FAILPOINTS_FILE: &str = "failpoints";
 
-/// A `clusterctl dev up` cluster, whose processes are killed when it is dropped.
+/// Variables for all processes of a cluster.
+pub(super) type Environment = Vec<(&'static str, String)>;
+
+/// A local cluster, whose processes are killed when it is dropped.
 #[derive(Debug)]
 pub struct Cluster {
     pub client: Client,
@@ -36,7 +35,7 @@ pub struct Cluster {
     /// The directory of each volume, or the file behind a LUN. A pool has neither; see `Cluster::stores`.
     pub volumes: BTreeMap<&'static str, PathBuf>,
     pub(super) servers: ServerVolumes,
-    /// Runs NBD connections.
+    /// Runs NBD connections, and any relay.
     pub runtime: Runtime,
     pub(super) local: LocalCluster,
     /// The time by which the nodes' wall clocks are ahead.
@@ -49,35 +48,12 @@ impl Cluster {
         Cluster::start_with(programs, folder, nodes, Vec::new())
     }
 
-    /// Starts a cluster that obeys [`Cluster::shift_clocks`] and [`Cluster::arm`].
-    pub(super) fn start_controlled(
+    pub(super) fn start_with(
         programs: &Path,
         folder: &Path,
         nodes: u8,
+        environment: Environment,
     ) -> anyhow::Result<Cluster> {
-        let (shifts, failpoints) = (folder.join(CLOCK_FILE), folder.join(FAILPOINTS_FILE));
-        clock::write_shifts(&shifts, 0, 0)?;
-        fs::write(&failpoints, "")?;
-        let environment = vec![
-            (clock::VARIABLE, shifts.display().to_string()),
-            (failpoint::VARIABLE, format!("@{}", failpoints.display())),
-        ];
-        let mut cluster = Cluster::start_with(programs, folder, nodes, environment)?;
-        let (endpoint, runtime) = (cluster.local.endpoint_of_all()?, cluster.runtime.handle());
-        cluster.client.reader = Some(Reader::new(endpoint, runtime.clone()));
-        Ok(cluster)
-    }
-
-    fn start_with(
-        programs: &Path,
-        folder: &Path,
-        nodes: u8,
-        environment: Vec<(&'static str, String)>,
-    ) -> anyhow::Result<Cluster> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()?;
         let mut client = Client::new(programs, folder);
         client.variables.extend(environment.iter().cloned());
         client.query(&format!("dev up --folder cluster --nodes {nodes}"))?;
@@ -89,6 +65,16 @@ impl Cluster {
         for (name, value) in environment {
             local.plan.environment.insert(name.into(), value);
         }
+        Cluster::around(client, local, new_runtime()?)
+    }
+
+    /// Takes over a new cluster in the client's folder, and changes its settings for the tests.
+    pub(super) fn around(
+        mut client: Client,
+        local: LocalCluster,
+        runtime: Runtime,
+    ) -> anyhow::Result<Cluster> {
+        let folder = client.folder().to_owned();
         client.variables = vec![
             ("CLUSTERCTL_SERVER", local.endpoint_of_all()?.servers),
             ("CLUSTERCTL_TOKEN", local.token()?.line()),
@@ -126,35 +112,13 @@ impl Cluster {
         }
         Ok(Cluster {
             client,
-            folder: folder.into(),
+            folder,
             volumes: BTreeMap::from([(NFS_VOLUME, local.nfs_root())]),
             servers: ServerVolumes::default(),
             runtime,
             local,
             clock_shift_s: 0,
         })
-    }
-
-    /// Sets the wall clocks of all nodes this far ahead of the real time.
-    pub(super) fn shift_clocks(&mut self, shift_s: i64) -> anyhow::Result<()> {
-        self.client.note(format!("set the clocks to {shift_s:+} s"));
-        clock::write_shifts(&self.folder.join(CLOCK_FILE), 0, shift_s * 1_000_000_000)?;
-        self.clock_shift_s = shift_s;
-        Ok(())
-    }
-
-    /// Replaces the failpoints of all nodes.
-    pub(super) fn arm(&self, failpoints: &str) -> anyhow::Result<()> {
-        self.client
-            .note(format!("set the failpoints to `{failpoints}`"));
-        Ok(fs::write(self.folder.join(FAILPOINTS_FILE), failpoints)?)
-    }
-
-    /// Fails if a failpoint is armed, which would disturb the later steps.
-    pub(super) fn check_disarmed(&self) -> anyhow::Result<()> {
-        let armed = fs::read_to_string(self.folder.join(FAILPOINTS_FILE))?;
-        ensure!(armed.is_empty(), "the test left `{armed}` armed");
-        Ok(())
     }
 
     /// Adds the subdirectory `name` as a `dir:` volume of one node, or of all.
@@ -427,6 +391,13 @@ impl Cluster {
             .into_iter()
             .for_each(kill);
     }
+}
+
+pub(super) fn new_runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
 }
 
 impl Drop for Cluster {

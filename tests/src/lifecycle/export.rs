@@ -1,6 +1,7 @@
 //! Reads and writes a stopped VM's disks through `vm export`, with an NBD client in this process.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ pub struct Export {
     pub disks: Vec<NbdDisk>,
     pub(super) socket: PathBuf,
     invocation: Invocation,
+    patience: Duration,
     runtime: Handle,
 }
 
@@ -46,6 +48,7 @@ impl Export {
             disks: disks.collect::<Result<_, _>>()?,
             socket: cluster.folder.join(&socket),
             invocation,
+            patience: cluster.client.patience,
             runtime: cluster.runtime.handle().clone(),
         })
     }
@@ -75,9 +78,16 @@ impl Export {
         self.runtime.block_on(discard)
     }
 
+    /// Puts a disk's completed writes on stable storage.
+    pub fn flush(&self, disk: usize) -> Result<(), NbdError> {
+        self.runtime.block_on(self.disks[disk].flush())
+    }
+
     /// Ends the export, which puts all writes on stable storage.
-    pub fn close(self) -> anyhow::Result<()> {
+    pub fn close(mut self) -> anyhow::Result<()> {
         drop(self.disks);
+        // An export may last for many steps.
+        self.invocation.deadline = Instant::now() + self.patience;
         self.invocation.finish().map(drop)
     }
 }

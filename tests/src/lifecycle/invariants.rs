@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use host_util::lock::MutexExt;
+
 use super::cluster::NFS_VOLUME;
 use super::world::World;
 use crate::invariants::recoverable::Watch;
@@ -29,7 +31,7 @@ impl World {
         let Some(watch) = &mut self.watch else {
             return self.start_watch();
         };
-        for line in &self.cluster.client.log.borrow()[first_line..] {
+        for line in &self.cluster.client.log.locked()[first_line..] {
             if let Some((_, command)) = line.split_once("clusterctl ") {
                 watch.allow(&Request::command(command));
             }

@@ -11,6 +11,7 @@ use session_store::{PRIVATE_PREFIX, Session};
 use test_servers::ceph::{Ceph, MON_CAPS, POOL};
 use tokio::runtime::Runtime;
 
+use super::client::text;
 use super::world::file_names;
 
 /// The file in a cluster's folder that has the current keyring.
@@ -154,6 +155,25 @@ impl Pool {
         let data = data.with_context(|| format!("cannot read {name} in {}", self.place()))?;
         ensure!(data.len() == buffer.len(), "{name} is too short");
         buffer.copy_from_slice(&data);
+        Ok(())
+    }
+
+    /// Changes a part of one of an image's objects, past the image's lock.
+    pub fn overwrite(&self, name: &str, data: &[u8], offset: u64) -> anyhow::Result<()> {
+        let image = format!("{}/{name}", self.place());
+        let info = self.ceph.rbd(&["info", "--format", "json", &image]);
+        let info: serde_json::Value = serde_json::from_str(&info)?;
+        let object_bytes = info["object_size"].as_u64().context("no object size")?;
+        let prefix = text(&info, "block_name_prefix");
+        let source = tempfile::NamedTempFile::new()?;
+        fs::write(&source, data)?;
+        let mut rados = self.ceph.command("rados");
+        rados.args(["--pool", POOL, "--namespace", &self.namespace, "put"]);
+        rados.arg(format!("{prefix}.{:016x}", offset / object_bytes));
+        rados.arg(source.path());
+        rados.args(["--offset", &(offset % object_bytes).to_string()]);
+        let output = rados.output()?;
+        ensure!(output.status.success(), "cannot write {image}: {output:?}");
         Ok(())
     }
 

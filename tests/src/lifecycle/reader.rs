@@ -11,8 +11,8 @@ use anyhow::Context;
 use clusterctl::client::{CliError, Connection, Endpoint};
 use clusterctl::commands::vm::find;
 use proto::admin::{
-    ClusterStatusRequest, MigrationListRequest, OperationListRequest, VmListRequest,
-    VolumeFilesRequest, VolumeListRequest,
+    ClusterStatusRequest, MigrationListRequest, OperationListRequest, ReplicaListRequest,
+    VmListRequest, VolumeFilesRequest, VolumeListRequest,
 };
 use proto::pages;
 use serde_json::{Value, to_value};
@@ -112,6 +112,12 @@ async fn read(connection: &mut Connection, args: &[&str]) -> Result<Option<Value
                 .operations
                 .operation_list(OperationListRequest {});
             to_value(reply.await?.into_inner().operations)
+        }
+        ["replica", "show", vm] => {
+            let request = ReplicaListRequest { vm: vm.into() };
+            let reply = connection.replicas.replica_list(request).await?;
+            let view = reply.into_inner().replicas.pop();
+            to_value(view.ok_or_else(|| CliError::Local(format!("{vm} has no replica")))?)
         }
         ["volume", "list"] => {
             let reply = api.volume_list(VolumeListRequest {}).await?;

@@ -11,12 +11,13 @@ use serde_json::Value;
 use super::advice::{self, Administrator, Choice};
 use super::checks::devices;
 use super::client::{items, text};
+use super::cluster::Cluster;
 use super::model::{Mismatch, Pending};
 use super::stored_file::{DEFINITIONS, StoredFile};
 use super::world::{CD_IMAGE, GUEST_IMAGE, LOCAL_VOLUME, NODES, World, file_names};
 
 /// Alerts with these phrases end by themselves soon after a recovery.
-const TRANSIENT: [&str; 2] = ["no node has compared", "has not answered yet"];
+pub const TRANSIENT: [&str; 2] = ["no node has compared", "has not answered yet"];
 /// An unfinished move with one of these obstacles needs `migration resolve`.
 const UNDECIDABLE: [&str; 2] = ["restored from a backup", "was removed"];
 
@@ -338,23 +339,9 @@ impl World {
         Ok(())
     }
 
-    /// Deletes every file that the cluster lists as unused, and waits until all deletions have ended.
+    /// Deletes the unused files, and notes those that neither cluster lists.
     pub fn delete_unused_files(&mut self) -> anyhow::Result<()> {
-        let (client, mut administrator) = (&self.cluster.client, Administrator::default());
-        for volume in self.cluster.stores().into_keys() {
-            client.eventually(|| {
-                let mut unused = client.list(&format!("volume files {volume}"))?;
-                unused.retain(|file| !matches!(text(file, "state"), "disk" | "image"));
-                let is_leaving =
-                    |file: &&Value| matches!(text(file, "state"), "deleting" | "trashed");
-                for file in unused.iter().filter(|file| !is_leaving(file)) {
-                    let line = format!("volume delete-file {volume} {}", text(file, "path"));
-                    administrator.attempt(client, &line, "", Choice::KeepVm)?;
-                }
-                ensure!(unused.is_empty(), "{volume} keeps {}", Value::from(unused));
-                Ok(())
-            })?;
-        }
+        self.cluster.delete_unused_files()?;
         self.note_abandoned_files()
     }
 
@@ -384,6 +371,28 @@ impl World {
                 .note(format!("no cluster lists {names:?}"));
         }
         self.sites.abandoned.extend(names);
+        Ok(())
+    }
+}
+
+impl Cluster {
+    /// Deletes every file that the cluster lists as unused, and waits until all deletions have ended.
+    pub(super) fn delete_unused_files(&self) -> anyhow::Result<()> {
+        let (client, mut administrator) = (&self.client, Administrator::default());
+        for volume in self.stores().into_keys() {
+            client.eventually(|| {
+                let mut unused = client.list(&format!("volume files {volume}"))?;
+                unused.retain(|file| !matches!(text(file, "state"), "disk" | "image"));
+                let is_leaving =
+                    |file: &&Value| matches!(text(file, "state"), "deleting" | "trashed");
+                for file in unused.iter().filter(|file| !is_leaving(file)) {
+                    let line = format!("volume delete-file {volume} {}", text(file, "path"));
+                    administrator.attempt(client, &line, "", Choice::KeepVm)?;
+                }
+                ensure!(unused.is_empty(), "{volume} keeps {}", Value::from(unused));
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

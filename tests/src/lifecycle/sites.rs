@@ -51,13 +51,14 @@ impl World {
         fs::create_dir(&folder)?;
         let mut cluster = self.setup.start_cluster(&folder, 1)?;
         cluster.client.label = format!("{PEER}: ");
+        cluster.client.log = self.cluster.client.log.clone();
         let model = Model::default();
         self.sites.other = Some(Site { cluster, model });
         self.sites.is_paired = false;
         Ok(())
     }
 
-    /// The other site. Commands that change it must run in [`World::at_other`], or they are not logged.
+    /// The other site.
     pub fn other(&self) -> &Site {
         self.sites
             .other
@@ -106,8 +107,6 @@ impl World {
             .expect("an extended run has two sites");
         mem::swap(&mut self.cluster, &mut other.cluster);
         mem::swap(&mut self.model, &mut other.model);
-        // The run has one log, which the current client holds.
-        self.cluster.client.log.swap(&other.cluster.client.log);
         self.sites.is_at_peer ^= true;
     }
 

@@ -1,4 +1,4 @@
-//! Reads and removes a volume's files past the cluster: in its directory, in the layout of a LUN, or in an RBD pool.
+//! Reads, damages and removes a volume's files past the cluster: in its directory, in the layout of a LUN, or in an RBD pool.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,11 +6,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use host_util::lock::MutexExt;
 use lun_layout::{Device, DirectFile, FileSummary, Lun, Reader, Scan};
 
+use super::cluster::Cluster;
 use super::pool::Pool;
 
 /// The private directories with the records of files, and with the definitions of VMs.
@@ -38,19 +40,35 @@ pub struct StoredFile {
 }
 
 /// A LUN whose scans do not flush the cluster's writes.
-struct Unflushed(DirectFile);
+struct Unflushed {
+    file: DirectFile,
+    /// The offset of the last read.
+    last_read: Mutex<Option<u64>>,
+}
+
+impl Unflushed {
+    fn open(path: &Path) -> anyhow::Result<(Arc<Unflushed>, Lun)> {
+        let device = Arc::new(Unflushed {
+            file: DirectFile::new(File::open(path)?)?,
+            last_read: Mutex::default(),
+        });
+        let lun = Lun::open(device.clone(), Lun::identify(&*device)?)?;
+        Ok((device, lun))
+    }
+}
 
 impl Device for Unflushed {
     fn size_bytes(&self) -> io::Result<u64> {
-        self.0.size_bytes()
+        self.file.size_bytes()
     }
 
     fn sector_bytes(&self) -> u64 {
-        self.0.sector_bytes()
+        self.file.sector_bytes()
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_at(buffer, offset)
+        *self.last_read.locked() = Some(offset);
+        self.file.read_at(buffer, offset)
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
@@ -68,8 +86,7 @@ impl Device for Unflushed {
 
 /// Scans a LUN. The scan starts again if the cluster deletes a file under it.
 pub fn scan(path: &Path) -> anyhow::Result<(Lun, Scan)> {
-    let device = Arc::new(Unflushed(DirectFile::new(File::open(path)?)?));
-    let lun = Lun::open(device.clone(), Lun::identify(&*device)?)?;
+    let (_, lun) = Unflushed::open(path)?;
     loop {
         match lun.scan() {
             Err(lun_layout::LunError::NotFound) => {}
@@ -90,6 +107,20 @@ fn files_below(root: &Path, directory: &str) -> Vec<String> {
         }
     }
     paths
+}
+
+impl Cluster {
+    /// The file behind an item of `disks` in `vm show`.
+    pub(super) fn disk_file(&self, disk: &serde_json::Value) -> anyhow::Result<StoredFile> {
+        let file = disk["volume"].as_str().zip(disk["path"].as_str());
+        let file = file.and_then(|(volume, name)| {
+            Some(StoredFile {
+                volume: self.stores().remove(volume)?,
+                name: name.into(),
+            })
+        });
+        file.with_context(|| format!("the disk is on no known volume: {disk}"))
+    }
 }
 
 impl Store {
@@ -159,6 +190,41 @@ impl StoredFile {
             }
             Store::Pool(pool) => pool.read_at(&self.name, buffer, offset),
         }
+    }
+
+    /// Changes one allocated page, as faulty storage or another program would. `keeps_time` restores the time of the last
+    /// modification, where there is one.
+    pub fn overwrite(&self, page: &[u8], offset: u64, keeps_time: bool) -> anyhow::Result<()> {
+        let (open, mut found) = (
+            |path: &Path| File::options().write(true).open(path),
+            vec![0; page.len()],
+        );
+        match &self.volume {
+            Store::Directory(folder) => {
+                let file = open(&folder.join(&self.name))?;
+                let modified = file.metadata()?.modified()?;
+                file.write_all_at(page, offset)?;
+                if keeps_time {
+                    file.set_modified(modified)?;
+                }
+            }
+            Store::Lun(path) => {
+                let (device, lun) = Unflushed::open(path)?;
+                let file = self.on_lun(path)?.1;
+                let file = file.with_context(|| format!("{self} does not exist"))?;
+                let location = Reader::open(&lun, file.id)?.locate(offset, page.len() as u64)?;
+                // A read reveals the page's place on the device.
+                *device.last_read.locked() = None;
+                location.read_unverified(&lun, &mut found)?;
+                let place = *device.last_read.locked();
+                let place = place.with_context(|| format!("{self} has a hole at {offset}"))?;
+                open(path)?.write_all_at(page, place)?;
+            }
+            Store::Pool(pool) => pool.overwrite(&self.name, page, offset)?,
+        }
+        self.read_at(&mut found, offset)?;
+        ensure!(found == page, "the write to {self} has missed {offset}");
+        Ok(())
     }
 
     /// Deletes the file with its token, if it exists. On a LUN, all nodes must be off and must then be recovered,

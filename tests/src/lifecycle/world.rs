@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -151,7 +151,6 @@ pub struct World {
     pub armed: Option<Victim>,
     /// Whether a process was killed during this step.
     pub is_disturbed: bool,
-    pub step_began: Instant,
     pub refusals: u64,
     pub comparisons: u64,
     names: u64,
@@ -187,7 +186,6 @@ impl World {
             skipped: BTreeSet::new(),
             armed: None,
             is_disturbed: false,
-            step_began: Instant::now(),
             refusals: 0,
             comparisons: 0,
             names: 0,
@@ -318,14 +316,7 @@ impl World {
 
     /// The file behind an item of `disks` in `vm show`.
     pub fn disk_file(&self, disk: &serde_json::Value) -> anyhow::Result<StoredFile> {
-        let file = disk["volume"].as_str().zip(disk["path"].as_str());
-        let file = file.and_then(|(volume, name)| {
-            Some(StoredFile {
-                volume: self.cluster.stores().remove(volume)?,
-                name: name.into(),
-            })
-        });
-        file.with_context(|| format!("the disk is on no known volume: {disk}"))
+        self.cluster.disk_file(disk)
     }
 }
 

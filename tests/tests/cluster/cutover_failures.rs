@@ -89,8 +89,9 @@ async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
     play_over(Some(transport), Guest::Counting, &rows).await
 }
 
-/// The failpoints of resizing, hot-plugging and filling, which their own tests arm.
-const NOT_OF_A_CUTOVER: [&str; 6] = [
+/// The failpoints of resizing, hot-plugging, filling and merging, which their own tests arm.
+const NOT_OF_A_CUTOVER: [&str; 7] = [
+    "agent.after_merge",
     "agent.before_spawn",
     "fill.before_step",
     "fill.before_report",

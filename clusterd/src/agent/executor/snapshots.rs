@@ -2,6 +2,7 @@
 
 use cluster_model::node::flow::{Answer, DiskPosition};
 use cluster_model::{Snapshot, SnapshotId, Token, VmId};
+use host_util::failpoint;
 
 use super::Executor;
 use crate::agent::step_error::StepError;
@@ -56,10 +57,13 @@ impl Executor {
 
     pub(super) async fn merge(&self, vm: VmId, deadline_ns: u64) -> Result<Answer, StepError> {
         let vm = self.vm(vm)?;
-        let (_watched, writer) = self.begin_writing(vm, deadline_ns).await?;
+        let (watched, writer) = self.begin_writing(vm, deadline_ns).await?;
         let broker = &self.context.host.broker;
         let merged = broker.merge(&self.state, vm, writer);
         let merged = broker.renewing(&self.context.lease, writer, merged);
-        Ok(Answer::Remaining(merged.await?))
+        let remaining = merged.await?;
+        drop(watched);
+        failpoint::reach("agent.after_merge").await?;
+        Ok(Answer::Remaining(remaining))
     }
 }
