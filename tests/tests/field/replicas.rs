@@ -1,5 +1,6 @@
 //! Replicas in a paired cluster, with running guests. `lifecycle --replicas` compares their bytes under random faults.
 
+mod lost_logs;
 mod verification;
 
 use anyhow::{Context, ensure};
