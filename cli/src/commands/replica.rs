@@ -49,6 +49,9 @@ Examples:
         /// Allow a lower --keep that permanently deletes recovery points.
         #[arg(long)]
         prune: bool,
+        /// Show the plan, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Compare all disks with the other cluster's now, and repair any difference in a new point.
     ///
@@ -60,7 +63,7 @@ Examples:
     Switch(recovery::SwitchArgs),
     /// Start replicas here because the other cluster is gone. Writes after the recovery point are missing.
     Failover(recovery::FailoverArgs),
-    /// End the replication in this cluster. A primary stays; a replica and its points are deleted.
+    /// End the replication in this cluster. The VM stays, with its points as snapshots; a replica's NICs are disconnected.
     Delete {
         #[command(flatten)]
         selection: Selection,
@@ -219,12 +222,14 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             sending,
             retention,
             prune,
+            dry_run,
         } => {
             let request = ReplicaSetRequest {
                 change: c.change(),
                 selection: selection.request(),
                 sending: sending.request(),
                 prune,
+                dry_run,
                 retention: Some(ReplicaRetention {
                     keep: retention.keep,
                     keep_every_s: retention.keep_every,
@@ -232,6 +237,12 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
                 }),
             };
             let plan = connection.replicas.replica_set(request).await?.into_inner();
+            if dry_run {
+                let words = text::plan(&plan, |it| {
+                    format!("the replication of {} can be changed", it.vm)
+                });
+                return print_plan(c, &plan, words);
+            }
             c.print(
                 &plan,
                 text::plan(&plan, |it| {
@@ -300,10 +311,12 @@ async fn delete(
         .replica_delete(request(true))
         .await?
         .into_inner();
-    let words = text::plan(&plan, |it| match it.role.as_str() {
-        "replica" if it.warnings.is_empty() => {
-            format!("the replica {} and its points will be deleted", it.vm)
-        }
+    let words = text::plan(&plan, |it| match (it.role.as_str(), it.outcome.as_str()) {
+        ("replica", "kept") => format!(
+            "{} will stay as a stopped VM, with its points as snapshots; its NICs are disconnected, because {} may run the primary",
+            it.vm, it.remote
+        ),
+        ("replica", _) => format!("the replica {} will be deleted", it.vm),
         _ => format!(
             "{} will no longer be replicated; {} keeps its copy until you run this command there",
             it.vm, it.remote
@@ -323,7 +336,13 @@ async fn delete(
     c.print(
         &plan,
         text::plan(&plan, |it| {
-            format!("✔ ended the replication of {} here", it.vm)
+            let vm = &it.vm;
+            match (it.role.as_str(), it.outcome.as_str()) {
+                ("replica", "kept") => format!(
+                    "✔ ended the replication of {vm} here, and kept the copy; if you do not need it: clusterctl vm delete {vm}"
+                ),
+                _ => format!("✔ ended the replication of {vm} here"),
+            }
         }),
     )
 }

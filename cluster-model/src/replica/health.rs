@@ -34,6 +34,10 @@ impl ReplicaState {
         let done_permille = received.or(replica.sending.pass.map(|it| it.done_permille));
         if replica.is_disputed() {
             ReplicaState::Stalled(worded(&text!(ReplicaDisputed, cluster, name)))
+        } else if replica.is_abandoned && vm.is_replica() && !vm.is_unfinished_replica() {
+            ReplicaState::Stalled(format!(
+                "{cluster} no longer has the primary, so this may be the only copy; to check it: clusterctl replica test {name}; to run it here: clusterctl replica failover {name}"
+            ))
         } else if replica.is_abandoned {
             ReplicaState::Stalled(worded(&text!(ReplicaAbandoned, cluster, name)))
         } else if replica.switch.is_some() {

@@ -302,7 +302,7 @@ fn next_step(state: &ClusterState, cluster: &str, pass: &PassOffer) -> Result<St
             sources: offer.sources(vm),
         })));
     }
-    if receiving.digest != offer.digest() {
+    if receiving.digest != offer.digest(state.level) {
         return Ok(Step::Propose(ReplicaCommand::Define { vm: vm.id, offer }));
     }
     let changes = receiving

@@ -1,6 +1,7 @@
 //! Runs the protocol between two logs, without data. The field tests and `lifecycle --replicas` check the bytes.
 
 mod lost_logs;
+mod points;
 mod recovery;
 mod roles;
 mod sites;
@@ -13,7 +14,7 @@ use crate::ids::NodeId;
 use crate::remote::Response;
 use crate::replicated::command::Command;
 use crate::replicated::state::{Desired, FenceClass, SnapshotChange, SnapshotKind};
-use crate::testing::{World, disk, name};
+use crate::testing::{World, name};
 
 /// The record of a cluster that receives a VM.
 pub(crate) fn receiver() -> Replica {
@@ -106,23 +107,6 @@ fn disk_changes_preempt_a_pass_and_reach_the_replica() {
     assert_eq!(
         sites.vm(1).at_snapshot(oldest).disks[0].size_bytes,
         size_bytes
-    );
-}
-
-#[test]
-fn a_removed_disk_stays_for_the_points_and_has_no_source() {
-    let mut sites = Sites::replicating();
-    sites.stop(0);
-    let own = sites.specs(0);
-    sites.define(0, |_| {}, [own.clone(), vec![disk("second")]].concat());
-    sites.cycle(0);
-    assert_eq!(sites.vm(1).disks.len(), 2);
-    sites.define(0, |_| {}, own);
-    sites.advance(300_000);
-    let plan = sites.begin(0);
-    assert_eq!(
-        (plan.method, plan.sources),
-        (PassMethod::Comparison, vec![Some(0), None])
     );
 }
 

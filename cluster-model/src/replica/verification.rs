@@ -108,7 +108,8 @@ pub(super) fn plan(
         return Err(busy(&why));
     }
     let (receiving, verification) = (&replica.receiving, replica.verification);
-    let is_comparable = receiving.digest == offer.offer.digest() && !verification.is_repairing();
+    let is_comparable =
+        receiving.digest == offer.offer.digest(state.level) && !verification.is_repairing();
     let base = receiving.base.filter(|it| offer.bases.contains(it));
     let Some(base) = base.filter(|_| is_comparable) else {
         return Ok(ReplicaResponse::NeedsPass);

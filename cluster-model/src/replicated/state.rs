@@ -107,7 +107,8 @@ pub use self::scheduling::{
 };
 pub use self::segment_set::SegmentSet;
 pub use self::snapshots::{
-    MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange, SnapshotKind,
+    DetachedDisk, MergeChange, MergeStage, Quiesce, SavedMemory, Snapshot, SnapshotChange,
+    SnapshotKind,
 };
 pub use self::stale_records::{
     Comparison, DefinedDisk, DiskChanges, FoundSnapshots, StaleRecord, VolumeListing,

@@ -92,7 +92,7 @@ pub(crate) fn next(
             let why = Why::rule("a VM starts after its record has been compared with its files");
             notes.add(vm, DEFERRED_KIND, &reason, why);
         } else if state.replica_wait(vm).is_some() {
-            // Recording a role takes milliseconds, and needs no note.
+            // This usually takes milliseconds, and `why_not_running` has the reason otherwise.
         } else if observed.awaiting_peers.contains(&vm.id) {
             let why = Why::rule(
                 "a new leader waits up to 30 s to learn whether a replica has taken over",
@@ -278,6 +278,13 @@ pub fn why_not_running(state: &ClusterState, vm: &Vm) -> Option<String> {
     }
     if let Some(reason) = state.comparison_wait(vm) {
         return Some(reason);
+    }
+    if let Some(reason) = state.replica_wait(vm).map(worded) {
+        let problem = vm.replica.as_ref().and_then(|it| it.problem.as_deref());
+        return Some(match problem {
+            Some(problem) => format!("{reason}: {}", worded(problem)),
+            None => reason,
+        });
     }
     Some(
         Notes::new(state)

@@ -41,7 +41,7 @@ const FORGOTTEN: &str = "forgotten";
 
 fn files_on(vm: &Vm, volume: VolumeId) -> impl Iterator<Item = &String> {
     let snapshots = vm.snapshots.iter().flat_map(|it| &it.files);
-    let files = vm.reserved_disks().chain(snapshots);
+    let files = vm.held_disks().chain(snapshots);
     files
         .filter(move |file| file.volume == volume)
         .map(|file| &file.path)

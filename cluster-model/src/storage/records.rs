@@ -72,7 +72,8 @@ impl KnownFiles {
                     record(disk.since, Contents::Partial),
                 );
             }
-            for disk in vm.disks.iter().filter(|it| it.volume == volume) {
+            let disks = vm.disks.iter().chain(vm.detached_disks());
+            for disk in disks.filter(|it| it.volume == volume) {
                 let file = match &disk.backing {
                     _ if vm.stale.is_some() || vm.unheard.is_some() => Known::Unverified,
                     _ if !disk.made && state.remotes.import_of(vm.id).is_some() => {

@@ -5,13 +5,17 @@ use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{MigrationId, Name, NodeId, VmId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::command::operations::OperationCommand;
+use crate::replicated::command::replicas::ReplicaCommand;
 use crate::replicated::state::operations::{ImageSource, SourceFiles, Task};
 use crate::replicated::state::{
-    ClusterState, Disk, DiskSource, DiskSpec, ImageChange, Liveness, Node, NodeRole,
+    ClusterState, Disk, DiskSource, DiskSpec, ImageChange, Liveness, Node, NodeRole, Snapshot, Vm,
 };
 
 /// More than a copy writes between two checks.
 const GUEST_RESERVE_BYTES_MAX: u64 = 4 << 30;
+
+/// The space for a replica's role, and for the first writes of its guest.
+const TAKEOVER_BYTES: u64 = 1 << 20;
 
 /// A copy that does not fit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,6 +115,7 @@ pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
             change: ImageChange::Begin { volume, .. },
             ..
         } => Some(vec![of_unknown_size(*volume)]),
+        Command::Replica(command) => of_test(state, command),
         Command::Operation(command) => match &**command {
             OperationCommand::Start { task, .. } => of_task(state, task),
             _ => None,
@@ -118,6 +123,60 @@ pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
         _ => None,
     };
     demands.unwrap_or_default()
+}
+
+/// The space that a failover takes. Unlike a copy, it may use a volume's reserve.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailoverDemands {
+    /// The failover cannot finish without this.
+    pub least: Vec<Demand>,
+    /// It needs this if no two points have changed the same block.
+    pub most: Vec<Demand>,
+}
+
+/// Estimates a failover to `point`. Its revert copies disks that have another size now, and preserves the blocks that it
+/// overwrites in the others for the newest point.
+pub fn failover_demands(state: &ClusterState, vm: &Vm, point: &Snapshot) -> FailoverDemands {
+    let mut demands = FailoverDemands::default();
+    let mut layers = vm.read_through(point.id).unwrap_or_default();
+    let newest = vm.snapshots.iter().rfind(|it| it.point().is_some());
+    layers.retain(|it| newest.is_none_or(|newest| it.id < newest.id));
+    for (index, size_bytes) in point.disk_bytes.iter().enumerate() {
+        let (Some(number), Some(disk)) = (point.disk_number(index), vm.disk_of(point, index))
+        else {
+            continue;
+        };
+        let is_present = (vm.disks.get(number)).is_some_and(|it| it.size_bytes == *size_bytes);
+        let copied = (!is_present && state.restores_disks(vm, point)).then_some(disk);
+        let files = layers.iter().filter_map(|it| Some(it.file_of(number)?.0));
+        let files: Vec<&Disk> = copied.into_iter().chain(files).collect();
+        for (list, count) in [(&mut demands.least, 1), (&mut demands.most, files.len())] {
+            let sources = files.iter().take(count);
+            list.extend((!files.is_empty()).then(|| Demand {
+                volume: disk.volume,
+                sources: sources.map(|it| (it.volume, it.path.clone())).collect(),
+                bytes_max: *size_bytes,
+            }));
+        }
+    }
+    let role = vm.disk_of(point, 0).map(|disk| Demand {
+        bytes_max: TAKEOVER_BYTES,
+        ..of_unknown_size(disk.volume)
+    });
+    demands.least.extend(role.clone());
+    demands.most.extend(role);
+    demands
+}
+
+fn of_test(state: &ClusterState, command: &ReplicaCommand) -> Option<Vec<Demand>> {
+    let ReplicaCommand::Test { vm, point, target } = command else {
+        return None;
+    };
+    let vm = state.vms.get(vm)?;
+    let then = vm.at_snapshot(vm.snapshot(*point)?);
+    (then.disks.iter().zip(&target.disks))
+        .map(|(old, new)| Some(of_file(state, old, state.volume_named(&new.volume)?.id)))
+        .collect()
 }
 
 fn of_task(state: &ClusterState, task: &Task) -> Option<Vec<Demand>> {

@@ -48,6 +48,7 @@ impl Deletion {
         let snapshots = snapshots.filter(|it| it.keeps == SnapshotKind::Contents);
         let disks = vm.disks.iter().filter(|disk| disk.made);
         let files = disks.chain(snapshots.flat_map(|it| &it.files));
+        let files = files.chain(vm.detached_disks());
         let holds_files = |id: &VolumeId| state.volumes.get(id).is_some_and(|it| !it.is_device());
         Deletion {
             files: files.map(|it| it.volume).filter(holds_files).collect(),

@@ -42,7 +42,7 @@ fn files_read(
     let found = || {
         let vm = state.vms.get(&vm)?;
         let snapshot = vm.snapshot(part.snapshot).filter(|it| !it.deleted)?;
-        let disk = vm.disks.get(snapshot.disk_number(part.disk)?)?;
+        let disk = vm.disk_of(snapshot, part.disk)?;
         // A read "at" a change tracker returns the live disk.
         let is_live = snapshot.keeps == SnapshotKind::Changes && snapshot.taken;
         let through = vm.read_through(part.snapshot).or(is_live.then(Vec::new))?;

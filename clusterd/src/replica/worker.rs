@@ -19,6 +19,8 @@ use crate::member::Member;
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// Failures for this long are recorded, which also cancels a switch. A restart of either daemon takes less.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The same for a role that cannot be written, for which a failover may be waiting.
+const ROLE_PATIENCE: Duration = Duration::from_secs(3);
 /// The longest life of a running guest's snapshot, during which its first writes are slower and take space.
 pub(super) const CAPTURE_TIME_MAX: Duration = Duration::from_secs(120);
 /// The same while nothing can be sent.
@@ -97,6 +99,10 @@ impl Worker {
                 matches!(duty, Duty::Blocked(_)),
                 matches!(duty, Duty::Send(_)),
             );
+            let patience = match duty {
+                Duty::WriteRole(..) => ROLE_PATIENCE,
+                _ => PATIENCE,
+            };
             let done = match duty {
                 Duty::Send(outgoing) => pass::send(self, outgoing.id, slot.take()).await,
                 other => self.perform(&state, vm, other).await,
@@ -113,7 +119,7 @@ impl Worker {
             if failing >= IDLE_CAPTURE_TIME_MAX {
                 slot = None;
             }
-            if failing >= PATIENCE && reported.is_none_or(|it| it.elapsed() >= PATIENCE) {
+            if failing >= patience && reported.is_none_or(|it| it.elapsed() >= PATIENCE) {
                 reported = Some(Instant::now());
                 self.report_stall(error.to_string()).await;
             }

@@ -165,7 +165,10 @@ impl Monitor {
             return Ok(());
         }
         let disks = &self.machine.current_disks();
-        let current = || disks.first()?.cow_disk().written_snapshot();
+        let current = || {
+            let written = disks.iter().map(|disk| disk.cow_disk().written_snapshot());
+            written.flatten().min()
+        };
         let contents = wanted
             .iter()
             .filter(|it| it.keeps == SnapshotKind::Contents);

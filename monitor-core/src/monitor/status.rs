@@ -112,8 +112,10 @@ impl Monitor {
     /// Returns the IDs of the active snapshots, which are the same for all disks.
     pub(super) fn snapshots(&self) -> Vec<u64> {
         let disks = self.machine.current_disks();
-        let first = disks.first().map(|disk| disk.cow_disk().ids());
-        first.into_iter().flatten().map(|id| id.0).collect()
+        // A disk that is newer than a snapshot lacks it.
+        let all = disks.iter().map(|disk| disk.cow_disk().ids());
+        let longest = all.min_by_key(|ids| std::cmp::Reverse(ids.len()));
+        longest.into_iter().flatten().map(|id| id.0).collect()
     }
 
     /// Returns the reason if a disk's storage server has stalled.

@@ -121,8 +121,12 @@ impl TestCluster {
         let later = &snapshot
             .with_context(|| format!("{vm} has no point {point}"))?
             .later_disks;
+        let points = self.replica(vm).await.map(|it| it.points);
+        let listed = points.into_iter().flatten().find(|it| it.name == point);
+        // Release 0.3.0 lists no sizes.
+        let count = listed.map(|it| it.disk_bytes.len()).filter(|it| *it > 0);
         let mut disks = Disks::new();
-        for disk in 0..(view.disks.len() - later.len()) as u32 {
+        for disk in 0..count.unwrap_or(view.disks.len() - later.len()) as u32 {
             let request = VmBackupRequest {
                 name: vm.to_owned(),
                 snapshot: point.to_owned(),

@@ -1,6 +1,7 @@
 //! Replicas in a paired cluster, with running guests. `lifecycle --replicas` compares their bytes under random faults.
 
 mod lost_logs;
+mod points;
 mod verification;
 
 use anyhow::{Context, ensure};
@@ -128,6 +129,7 @@ async fn a_guest_is_replicated_tested_failed_over_and_brought_back() -> anyhow::
         .await?;
         east.refuses(CREATE, "replica delete db").await?;
         west.does("-y replica delete db").await?;
+        west.does("-y vm delete db --purge").await?;
         for snapshot in east.vm("db").await?.snapshots {
             east.does(&format!("-y vm snapshot delete db {}", snapshot.name))
                 .await?;

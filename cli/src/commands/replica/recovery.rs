@@ -7,6 +7,7 @@ use clap::Args;
 use proto::admin::{
     OperationView, ReplicaFailoverRequest, ReplicaPlan, ReplicaPointChoice, ReplicaSwitchRequest,
     ReplicaTestRequest, ReplicaView, VmDeleteRequest, VmStartRequest, VmState, VmStopRequest,
+    VmView, WhyRequest,
 };
 
 use super::{Selection, confirm, list, print_plan, text};
@@ -17,6 +18,8 @@ use crate::{Context, operations, output};
 /// The tag that the server gives to the clones of tests.
 const TEST_TAG: &str = "replica-test";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which a failover that has not finished asks what it waits for.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(2);
 /// Without `--timeout`: an older point may need a long revert, and a start order has its own delays.
 const WAIT_MAX: Duration = Duration::from_secs(86_400);
 
@@ -300,6 +303,40 @@ async fn await_switch(
     }
 }
 
+/// Waits until a VM runs, and prints each new reason for a delay.
+async fn await_start(
+    connection: &mut Connection,
+    name: &str,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let (began, mut said) = (Instant::now(), String::new());
+    let is_over = |vm: &VmView| {
+        !vm.held.is_empty() || matches!(vm.state(), VmState::Running | VmState::Paused)
+    };
+    loop {
+        let slice = EXPLAIN_INTERVAL.min(timeout.saturating_sub(began.elapsed()));
+        if is_over(&query::watch(connection, name, slice, is_over).await?) {
+            let running = wait_for(connection, name, VmState::Running, timeout);
+            return running.await.map(drop);
+        }
+        let request = WhyRequest {
+            object: format!("vm/{name}"),
+            not_on: String::new(),
+        };
+        if let Ok(reply) = connection.api.why(request).await
+            && reply.get_ref().summary != said
+        {
+            said = reply.into_inner().summary;
+            eprintln!("waiting: {said}");
+        }
+        if began.elapsed() >= timeout {
+            return Err(CliError::timed_out(format!(
+                "the failover continues; see: clusterctl why vm/{name}"
+            )));
+        }
+    }
+}
+
 pub(super) async fn fail_over(
     c: &Context,
     connection: &mut Connection,
@@ -334,7 +371,7 @@ pub(super) async fn fail_over(
         .await?
         .into_inner();
     for vm in plan.vms.iter().filter(|_| !c.no_wait) {
-        wait_for(connection, &vm.vm, VmState::Running, wait_time(c)).await?;
+        await_start(connection, &vm.vm, wait_time(c)).await?;
     }
     let state = if c.no_wait { "starts" } else { "runs" };
     let words = text::plan(&plan, |it| {

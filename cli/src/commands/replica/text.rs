@@ -24,6 +24,7 @@ pub(super) fn plan(plan: &ReplicaPlan, headline: impl Fn(&ReplicaPlanned) -> Str
         }
         lines.push(headline(vm));
         lines.extend(vm.mappings.iter().map(|it| format!("  {it}")));
+        lines.extend(vm.dropped_points.iter().map(|it| format!("  deletes {it}")));
         lines.extend(vm.warnings.iter().map(|it| format!("  warning: {it}")));
     }
     lines.join("\n")

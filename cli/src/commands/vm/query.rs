@@ -98,7 +98,7 @@ async fn refusals(connection: &mut Connection, name: &str) -> Option<String> {
 }
 
 /// Polls the VM until `condition` holds or the timeout expires, and returns its last view.
-pub(super) async fn watch(
+pub(crate) async fn watch(
     connection: &mut Connection,
     name: &str,
     timeout: Duration,

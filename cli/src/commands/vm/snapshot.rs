@@ -200,12 +200,18 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
                 )));
             }
             let changed = send_action(c, &mut connection, &vm, action, &name).await?;
-            for disk in &known.later_disks {
+            let is_changed = !(known.later_disks.is_empty() && known.grown_disks.is_empty());
+            if known.restores_disks && is_changed {
+                client::warn(format!(
+                    "{vm} now has the disks and sizes of {name}; a later disk that no snapshot includes stays as a file on its volume"
+                ));
+            }
+            for disk in known.later_disks.iter().filter(|_| !known.restores_disks) {
                 client::warn(format!(
                     "disk {disk} was added after {name}, and keeps its data"
                 ));
             }
-            for disk in &known.grown_disks {
+            for disk in known.grown_disks.iter().filter(|_| !known.restores_disks) {
                 client::warn(format!(
                     "disk {disk} has grown since {name}; it keeps its size, and the added part is zeroed"
                 ));

@@ -309,6 +309,8 @@ impl ClusterState {
                 users.push(self.fill_remedy(vm));
             } else if (vm.reserved_disks()).any(|disk| is_it(disk.backing.as_deref())) {
                 users.push(text!(BackedPendingDisk, vm = vm.name));
+            } else if (vm.detached_disks()).any(|disk| is_it(disk.backing.as_deref())) {
+                users.push(text!(BackedDetachedDisk, vm = vm.name));
             }
         }
         for file in self.leftovers.values().filter(|file| file.keep) {

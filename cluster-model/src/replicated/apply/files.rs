@@ -39,7 +39,13 @@ impl ClusterState {
         }
     }
 
-    fn leave_files_of(&mut self, entry: &Entry<'_>, vm: &Vm, disks: &[Disk], keep: bool) {
+    pub(super) fn leave_files_of(
+        &mut self,
+        entry: &Entry<'_>,
+        vm: &Vm,
+        disks: &[Disk],
+        keep: bool,
+    ) {
         let anothers = vm.has_unverified_files();
         for disk in disks {
             // A device has no file to delete or keep.
@@ -298,8 +304,8 @@ impl ClusterState {
         let mut vms = self.vms.with(Key::file(volume, path));
         let user = vms.find(|vm| {
             let mut snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
-            let mut maps = vm.reserved_disks().filter_map(Disk::map_file);
-            vm.reserved_disks().any(is_it)
+            let mut maps = vm.held_disks().filter_map(Disk::map_file);
+            vm.held_disks().any(is_it)
                 || maps.any(|map| is_it(&map))
                 || vm.left_behind.iter().any(was_it)
                 || snapshots.any(is_it)

@@ -7,9 +7,9 @@ mod recovery;
 mod roles;
 mod sending;
 mod switches;
+mod takeover;
 mod verification;
 
-use super::vms::Disposal;
 use super::{Applied, Entry};
 use crate::ids::{NodeId, VmId};
 use crate::replicated::command::replicas::{ReplicaChange, ReplicaCommand, ReplicaStep};
@@ -328,28 +328,5 @@ impl ClusterState {
         self.note_replica(entry, vm, (Severity::Info, "replica.changed"), detail);
         self.expire_points(entry, vm);
         self.follow_peer(entry, vm)
-    }
-
-    fn delete_replica(&mut self, entry: &mut Entry<'_>, vm: VmId) -> Result<(), Rejection> {
-        let (known, replica) = self.replica_of(vm)?;
-        let (name, cluster) = self.replica_labels(vm);
-        // Until a recovered cluster has read the role, the VM may be the only copy, so it stays.
-        if known.is_replica() && !replica.must_read_role {
-            // Protection is a copy of the primary's setting.
-            self.vm_mut(vm)?.spec.protected = false;
-            self.renew_stopped_token(entry, vm)?;
-            self.delete_vm(entry, vm, Disposal::Trash)?;
-        } else {
-            self.cancel_switch_of(entry, vm, text!(SwitchWithdrawn));
-            self.forget_passes(entry, vm);
-            let known = self.vm_mut(vm)?;
-            known.replica = None;
-            for point in known.snapshots.iter_mut().filter(|it| !it.deleted) {
-                point.replica = None;
-            }
-        }
-        let detail = text!(ReplicaDeleted, name, cluster);
-        self.note_replica(entry, vm, (Severity::Info, "replica.deleted"), detail);
-        Ok(())
     }
 }

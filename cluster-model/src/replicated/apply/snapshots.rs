@@ -1,5 +1,6 @@
 //! Applies snapshot commands; see [`crate::storage::snapshots`].
 
+mod detached;
 mod memory;
 mod merge;
 
@@ -33,7 +34,7 @@ fn bad<T>(problem: impl Into<String>) -> Result<T, Rejection> {
 
 impl Vm {
     pub(super) fn check_not_partly_reverted(&self) -> Result<(), Rejection> {
-        if self.revert_begun {
+        if self.revert_begun || self.revert_copies_disks() {
             bad(text!(RevertBegun, vm = self.name))
         } else {
             Ok(())
@@ -237,6 +238,7 @@ impl ClusterState {
             merge: None,
             claimed_under: None,
             disk_numbers: Vec::new(),
+            detached: Vec::new(),
             description: String::new(),
             schedule: None,
             replica,
@@ -341,13 +343,16 @@ impl ClusterState {
         if known.keeps == SnapshotKind::Changes {
             return bad(text!(RevertToTracker, name));
         }
-        let known = self.vm_mut(vm)?;
-        if let Some(owner) = known.ownership.owner {
+        let stopped = self.vm(vm)?;
+        if let Some(owner) = stopped.ownership.owner {
             return Err(Rejection::Owned { vm, owner });
         }
-        // Without snapshot files, the disks have not changed since.
-        let through = known.read_through(id);
-        let differs = through.is_some_and(|files| !files.is_empty());
+        if self.restores_disks(stopped, known) {
+            self.check_disks_can_return(stopped, known)?;
+            self.restore_disks(entry, vm, id)?;
+        }
+        let known = self.vm_mut(vm)?;
+        let differs = known.differs_from(id);
         known.reverts_to = differs.then_some(id);
         known.revert_begun &= differs;
         known.resumes_from = None;
@@ -518,9 +523,14 @@ impl ClusterState {
         known.snapshots = left;
         // Use the newest token, because an aborted migration's destination may have claimed the files.
         let (of, token) = (known.name.to_string(), self.token_last);
+        let needed: Vec<Disk> = known.detached_disks().cloned().collect();
+        let is_unneeded = |left: &Leftover| {
+            (needed.iter()).all(|it| it.volume != left.volume || it.path != left.path)
+        };
         for left in gone
             .iter()
             .flat_map(|gone| left_files(gone, &of, token, at_ms))
+            .filter(is_unneeded)
         {
             self.leftovers
                 .insert(Leftover::key(left.volume, &left.path), left);
@@ -528,15 +538,15 @@ impl ClusterState {
     }
 }
 
-/// A snapshot's files, to be deleted.
+/// A snapshot's files and detached disks, to be deleted.
 pub(super) fn left_files(
     snapshot: &Snapshot,
     of: &str,
     token: Token,
     at_ms: u64,
 ) -> impl Iterator<Item = Leftover> {
-    snapshot.files.iter().map(move |file| Leftover {
-        backing: None,
+    snapshot.all_files().map(move |file| Leftover {
+        backing: file.backing.clone(),
         volume: file.volume,
         path: file.path.clone(),
         size_bytes: file.size_bytes,

@@ -44,7 +44,7 @@ impl ClusterState {
     /// Whether a VM has a disk or an image on the volume, or is moving a disk there.
     pub(crate) fn uses_volume(&self, vm: &Vm, volume: VolumeId) -> bool {
         let arriving = self.active_migration(vm.id).into_iter();
-        let mut disks = vm.reserved_disks().chain(arriving.flat_map(|it| &it.disks));
+        let mut disks = vm.held_disks().chain(arriving.flat_map(|it| &it.disks));
         disks.any(|disk| disk.volume == volume) || self.filled_from(vm).any(|it| it.id == volume)
     }
 

@@ -216,7 +216,7 @@ impl ClusterState {
             .records()
             .filter(|vm| {
                 let coming = self.active_migration(vm.id).map(|known| known.disks.iter());
-                let mut disks = vm.reserved_disks().chain(coming.into_iter().flatten());
+                let mut disks = vm.held_disks().chain(coming.into_iter().flatten());
                 disks.any(|disk| disk.volume == volume)
             })
             .map(|vm| vm.name.to_string())

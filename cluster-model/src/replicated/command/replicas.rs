@@ -28,7 +28,7 @@ pub enum ReplicaCommand {
         vms: Vec<VmId>,
         change: ReplicaChange,
     },
-    /// Ends the replication. The primary stays, with its points as snapshots, and a replica is deleted.
+    /// Ends the replication. The VM stays, with its points as snapshots, unless it is a replica without any.
     Delete { vms: Vec<VmId> },
     /// Clones a point.
     Test {

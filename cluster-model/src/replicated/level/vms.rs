@@ -5,11 +5,11 @@ use crate::feature_levels::*;
 use crate::replicated::cpu::CpuModel;
 use crate::replicated::state::{Additions, Compute, HugePages};
 use crate::replicated::state::{
-    Backing, Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, Device, Disk,
-    DiskSource, DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware, HardwareFacts,
-    HardwareRevision, HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage, NicModel,
-    NicSpec, OnEnd, OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts, Quiesce,
-    Readiness, Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange,
+    Backing, Boot, Bus, CatalogModel, CloudInit, CpuCatalog, CpuExtras, Desired, DetachedDisk,
+    Device, Disk, DiskSource, DiskSpec, DrainStrategy, FcAdapter, FenceClass, Firmware,
+    HardwareFacts, HardwareRevision, HotplugStep, ImageChange, ImageKind, MergeChange, MergeStage,
+    NicModel, NicSpec, OnEnd, OnIsolation, Os, PassedLun, PowerAction, Qemu, QemuConfig, QemuFacts,
+    Quiesce, Readiness, Redirect, San, SavedMemory, SchedulingPolicy, Snapshot, SnapshotChange,
     SnapshotKind, VmChange, VmSpec, Volume, VolumeRisks,
 };
 use crate::replicated::state::{
@@ -215,9 +215,11 @@ levels! {
         limits = LIVE_DEVICE_OPTIONS,
         backing = BACKED_DISKS,
     }
+    struct DetachedDisk = SAFE_DEFAULTS { number, disk }
     struct Snapshot = REMOTES {
         id, name, keeps, temporary, at_ms, files, disk_bytes, taken, deleted, memory, quiesced,
         merge, claimed_under,
+        detached = SAFE_DEFAULTS,
         disk_numbers = SNAPSHOT_LAYOUTS, description = TEMPLATES, schedule = TEMPLATES,
         replica = REPLICAS, suspect = SAFE_DEFAULTS,
     }

@@ -8,7 +8,8 @@ use crate::ids::{LogIndex, NodeId, VmId};
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::replicas::{PassId, PointKind, Replica, ReplicaId, ReplicaSnapshot};
 use crate::replicated::state::{
-    Bus, ClusterState, Desired, Device, Disk, Key, Liveness, Node, NodeRole, Snapshot, Vm, Volume,
+    Bus, ClusterState, Definition, Desired, Device, Disk, Key, Liveness, Node, NodeRole, Snapshot,
+    Vm, Volume,
 };
 use crate::text::text;
 
@@ -130,6 +131,29 @@ impl Vm {
         })
     }
 
+    /// The points that a retention of `count` older ones does not keep.
+    pub fn surplus_points(&self, count: u32) -> impl Iterator<Item = &Snapshot> {
+        let needed = [
+            self.newest_received_point().map(|it| it.id),
+            self.reverts_to,
+        ];
+        let is_retained = |it: &&Snapshot| matches!(it.point(), Some((_, PointKind::Retained)));
+        let surplus = self.points().rev().filter(is_retained).skip(count as usize);
+        surplus.filter(move |it| !needed.contains(&Some(it.id)))
+    }
+
+    /// Whether ending the replication deletes the VM, because it is a replica whose first copy is incomplete.
+    pub fn is_unfinished_replica(&self) -> bool {
+        self.has_received_disks() && self.points().next().is_none()
+    }
+
+    /// Whether passes may have written the disks, so that only the points have a state that the guest had.
+    pub(crate) fn has_received_disks(&self) -> bool {
+        // A former primary's disks are its own until they are a point. After a recovery, it may be the primary.
+        let is_settled = |it: &Replica| !it.must_read_role && it.receiving.must_keep.is_none();
+        self.is_replica() && self.replica.as_deref().is_some_and(is_settled)
+    }
+
     /// The snapshot with this purpose, unless it is deleted.
     pub fn replica_snapshot(&self, purpose: ReplicaSnapshot) -> Option<&Snapshot> {
         let mut snapshots = self.snapshots.iter();
@@ -138,26 +162,41 @@ impl Vm {
 
     /// Returns the VM as it was at a snapshot: with the snapshot's disks and sizes, and a point's definition.
     pub fn at_snapshot(&self, snapshot: &Snapshot) -> Vm {
-        let mut then = self.defined_at(snapshot);
+        // Disks are matched by position, because a recovery gives them other IDs.
+        let listed = self.earlier_definition(snapshot).map(|it| &it.disks);
+        let listed = listed.filter(|it| it.len() == snapshot.disk_bytes.len());
         let disks = snapshot.disk_bytes.iter().enumerate();
         let disks = disks.filter_map(|(index, size_bytes)| {
+            let file = self.disk_of(snapshot, index)?;
+            let device = listed.and_then(|it| it.get(index)).unwrap_or(file);
             Some(Disk {
                 size_bytes: *size_bytes,
                 grows_to: None,
-                ..then.disks.get(snapshot.disk_number(index)?)?.clone()
+                bus: device.bus,
+                slot: device.slot,
+                serial: device.serial.clone(),
+                read_only: device.read_only,
+                limits: device.limits,
+                ..file.clone()
             })
         });
-        then.disks = disks.collect();
-        then
+        Vm {
+            disks: disks.collect(),
+            ..self.defined_at(snapshot)
+        }
+    }
+
+    /// The definition of a point that predates the VM's present one.
+    fn earlier_definition(&self, snapshot: &Snapshot) -> Option<&Definition> {
+        let (id, _) = snapshot.point()?;
+        let mut earlier = self.replica.as_ref()?.earlier.iter();
+        Some(&earlier.find(|(points, _)| points.contains(&id))?.1)
     }
 
     /// Returns the VM with the definition of a point. Its files stay as they are.
     pub(crate) fn defined_at(&self, snapshot: &Snapshot) -> Vm {
-        let earlier = self.replica.iter().flat_map(|it| &it.earlier);
-        let id = snapshot.point().map(|(id, _)| id);
-        let mut earlier = earlier.filter(|(points, _)| id.is_some_and(|it| points.contains(&it)));
         let mut then = self.clone();
-        then.pending = earlier.next().map(|(_, it)| Box::new(it.clone()));
+        then.pending = self.earlier_definition(snapshot).cloned().map(Box::new);
         let definition = then.wanted();
         for disk in &mut then.disks {
             if let Some(former) = definition.disks.iter().find(|it| it.id == disk.id) {

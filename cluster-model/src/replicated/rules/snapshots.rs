@@ -161,7 +161,9 @@ impl Vm {
     /// As [`Vm::kept_up`], ignoring the snapshots from `limit` on.
     pub(crate) fn kept_up_before(&self, limit: Option<SnapshotId>) -> Vec<SnapshotId> {
         let there = |known: &&Snapshot| {
-            self.is_writable(known) && limit.is_none_or(|limit| known.id < limit)
+            self.is_writable(known)
+                && !known.is_wholly_detached()
+                && limit.is_none_or(|limit| known.id < limit)
         };
         let there: Vec<&Snapshot> = self.snapshots.iter().filter(there).collect();
         let contents = there

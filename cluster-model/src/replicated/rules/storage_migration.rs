@@ -106,6 +106,7 @@ impl ClusterState {
         if self.level < SNAPSHOT_MERGES {
             return Err(Rejection::HasSnapshots { vm: along.id });
         }
+        along.check_no_detached_disk()?;
         let moves_memory = along.disks.first().is_some_and(|disk| !disk.made);
         for snapshot in &along.snapshots {
             let problem = if snapshot.deleted {

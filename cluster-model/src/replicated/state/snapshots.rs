@@ -56,6 +56,9 @@ pub struct Snapshot {
     /// The present number of each of its disks. Empty until the VM's list of disks changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disk_numbers: Vec<u32>,
+    /// Those of its disks that the VM no longer has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub detached: Vec<DetachedDisk>,
     /// A user's text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
@@ -68,6 +71,19 @@ pub struct Snapshot {
     /// Set on a recovery point that may differ from the VM that it was taken of.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suspect: bool,
+}
+
+/// A disk that has left its VM. Nothing writes the file, which lasts as long as a snapshot is read through it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DetachedDisk {
+    /// Its entry in [`Snapshot::disk_numbers`], which is the same in every snapshot and never changes.
+    pub number: u32,
+    pub disk: Disk,
+}
+
+impl DetachedDisk {
+    /// Exceeds the number of every disk that a VM has.
+    pub(crate) const NUMBER_MIN: u32 = 1 << 16;
 }
 
 /// The stages of a merge, in order; see [`crate::storage::snapshots::merge`].
@@ -182,6 +198,12 @@ impl Snapshot {
     pub fn file_of(&self, number: usize) -> Option<(&Disk, u64)> {
         let index = self.disk_index(number)?;
         Some((self.files.get(index)?, *self.disk_bytes.get(index)?))
+    }
+
+    /// Its own files, and those of its detached disks, which other snapshots may list too.
+    pub fn all_files(&self) -> impl Iterator<Item = &Disk> {
+        let detached = self.detached.iter().map(|it| &it.disk);
+        self.files.iter().chain(detached)
     }
 
     /// Whether all of the snapshot's files exist.

@@ -566,10 +566,32 @@ impl Vm {
 }
 
 impl Vm {
-    /// Returns the disks, then all snapshot files.
+    /// Returns the disks, then all snapshot files, then the detached disks.
     pub fn files(&self) -> impl Iterator<Item = &Disk> {
         let snapshots = self.snapshots.iter().flat_map(|known| &known.files);
-        self.disks.iter().chain(snapshots)
+        let files = self.disks.iter().chain(snapshots);
+        files.chain(self.detached_disks())
+    }
+
+    /// Returns each disk that only the snapshots still have, once.
+    pub fn detached_disks(&self) -> impl Iterator<Item = &Disk> {
+        let mut seen = BTreeSet::new();
+        let all = self.snapshots.iter().flat_map(|known| &known.detached);
+        all.filter(move |it| seen.insert(it.number))
+            .map(|it| &it.disk)
+    }
+
+    /// Returns the current, pending and detached disks.
+    pub fn held_disks(&self) -> impl Iterator<Item = &Disk> {
+        self.reserved_disks().chain(self.detached_disks())
+    }
+
+    /// Returns the disk through which a snapshot's disk with that index is read.
+    pub fn disk_of<'v>(&'v self, snapshot: &'v Snapshot, index: usize) -> Option<&'v Disk> {
+        let number = snapshot.disk_number(index)?;
+        let mut detached = snapshot.detached.iter();
+        let detached = detached.find(|it| it.number as usize == number);
+        detached.map(|it| &it.disk).or(self.disks.get(number))
     }
 
     /// Whether a start must first check that the test guest would overwrite nothing but its own blocks. Below the

@@ -91,7 +91,7 @@ messages! {
     VolumeOrphaned(volume, url)
         "all nodes that reached volume {volume} have left the cluster. To use its files again, run this on a node that has the storage: clusterctl volume add {volume} '{url}' --nodes NODE. If the storage is permanently lost, delete its VMs with --keep-disks, remove the volume, and restore the VMs from backups"
     RevertInterrupted(vm)
-        "a snapshot revert was interrupted, so the disks may be partly reverted; to finish it: clusterctl vm start {vm}"
+        "a snapshot revert is unfinished, so the disks may be partly reverted; to finish it: clusterctl vm start {vm}"
 
     // apply/fencing.rs
     HostIsOff(says) "its host is off: {says}"

@@ -95,6 +95,7 @@ messages! {
     BackedFillingVm(vm) "wait until the disks of VM {vm} are filled"
     BackedStoppedVm(vm) "start VM {vm} to fill its disks"
     BackedPendingDisk(vm) "restart and unlink VM {vm}, or remove its pending disk"
+    BackedDetachedDisk(vm) "delete the snapshots of VM {vm} that include a former disk"
     BackedKeptFile(path, volume)
         "attach the kept file {path} on {volume} to a VM and unlink it, or delete it (clusterctl volume delete-file {volume} {path})"
     BackedTrashedFile(path, volume)
@@ -166,6 +167,8 @@ messages! {
     DisksBeingCopied(vm) "a backup, clone or new image is reading the disks of {vm}; try again when it has finished"
     ResizeWithSavedMemory(name) "{name} is saving its memory, or will resume from saved memory; resize the disk when it runs again"
     SnapshotsIncludeDisk "cannot remove a disk that a snapshot includes, or change the first disk; delete those snapshots first, and wait until they are merged"
+    SnapshotHasDetachedDisk(snapshot, vm)
+        "snapshot {snapshot} includes a disk that {vm} no longer has, so the VM's files cannot move; delete it, and wait until it is merged: clusterctl vm snapshot delete {vm} {snapshot}"
     SnapshotDisksChanged(vm, snapshot)
         "disks of {vm} were grown or added after {snapshot} saved its memory; revert only the disks"
     SnapshotWhileResizing(vm) "{vm} has a pending disk resize; try again when the disk has grown"

@@ -2,6 +2,7 @@
 
 use cluster_model::remote::{ReplicaRequest, Request, Response, Target};
 use cluster_model::replica::{ReplicaChange, ReplicaCommand, ReplicaId, protocol};
+use cluster_model::replicated::level::SAFE_DEFAULTS;
 use cluster_model::{ClusterState, Vm};
 use futures::StreamExt;
 use proto::admin::{
@@ -38,6 +39,50 @@ fn change_of(
         keep_every_s: retention.keep_every_s,
         space_bytes: retention.space_bytes,
     }
+}
+
+/// Refuses a retention that deletes points.
+fn keep_points(plans: &[ReplicaPlanned]) -> Result<(), Status> {
+    let mut losing = plans.iter().filter(|it| !it.dropped_points.is_empty());
+    let Some(first) = losing.next() else {
+        return Ok(());
+    };
+    let others = match losing.count() {
+        0 => "",
+        _ => ", and points of other VMs, which a dry run lists",
+    };
+    Err(consent::required(format!(
+        "this retention permanently deletes {} of {}{others}; to allow that, add --prune",
+        first.dropped_points.join(", "),
+        first.vm
+    )))
+}
+
+/// Adds what becomes of a VM whose replication ends.
+fn describe_deletion(state: &ClusterState, vm: &Vm, plan: &mut ReplicaPlanned) {
+    let is_unread = vm.replica.as_ref().is_some_and(|it| it.must_read_role);
+    let (outcome, warning) = match vm.points().count() {
+        _ if is_unread => (
+            "kept",
+            "its role has not been read since the recovery, so its disks stay as they are, and may be inconsistent".to_owned(),
+        ),
+        _ if !vm.is_replica() => ("kept", String::new()),
+        _ if vm.is_unfinished_replica() => (
+            "deleted",
+            "it has no recovery point, so its incomplete disks are deleted".to_owned(),
+        ),
+        count if state.level < SAFE_DEFAULTS => (
+            "deleted",
+            format!(
+                "this permanently deletes {}, which may be the only copy; to keep the VM, first run: clusterctl cluster upgrade finalize",
+                cluster_model::counted(count, "recovery point")
+            ),
+        ),
+        _ => ("kept", String::new()),
+    };
+    outcome.clone_into(&mut plan.outcome);
+    plan.warnings
+        .extend((!warning.is_empty()).then_some(warning));
 }
 
 impl ReplicasService {
@@ -148,17 +193,6 @@ impl ReplicasService {
         if settings == ReplicaChange::default() {
             return Err(invalid("no setting is given"));
         }
-        let loses_points = |vm: &&&Vm| {
-            let is_lower = |count: u32| vm.replica.iter().any(|it| count < it.retention.count);
-            (settings.keep)
-                .is_some_and(|count| is_lower(count) && vm.points().count() > count as usize)
-        };
-        if let Some(vm) = vms.iter().find(loses_points).filter(|_| !request.prune) {
-            return Err(consent::required(format!(
-                "this retention permanently deletes the recovery points of {} that it no longer keeps; to allow that, add --prune",
-                vm.name
-            )));
-        }
         let set = |vms: &[&Vm]| ReplicaCommand::Set {
             vms: vms.iter().map(|vm| vm.id).collect(),
             change: settings,
@@ -166,6 +200,11 @@ impl ReplicasService {
         let has_retention = request.retention.unwrap_or_default() != ReplicaRetention::default();
         let plan_of = |vm: &&Vm| {
             let mut plan = planned(&state, vm, set(&[vm]));
+            let is_lower = |count: &u32| vm.replica.iter().any(|it| *count < it.retention.count);
+            if let Some(count) = settings.keep.filter(is_lower) {
+                let dropped = vm.surplus_points(count);
+                plan.dropped_points = dropped.map(|it| it.name.to_string()).collect();
+            }
             if has_retention && !vm.is_replica() {
                 plan.warnings.push(format!(
                     "this applies only to points in this cluster; {} sets its own retention",
@@ -174,8 +213,12 @@ impl ReplicasService {
             }
             plan
         };
-        let plans = vms.iter().map(plan_of).collect();
-        self.carry_out((&change, false), plans, set(&vms)).await
+        let plans: Vec<ReplicaPlanned> = vms.iter().map(plan_of).collect();
+        if !request.prune && !request.dry_run {
+            keep_points(&plans)?;
+        }
+        self.carry_out((&change, request.dry_run), plans, set(&vms))
+            .await
     }
 
     pub(super) async fn replica_delete(
@@ -193,10 +236,7 @@ impl ReplicasService {
         };
         let plan_of = |vm: &&Vm| {
             let mut plan = planned(&state, vm, delete(&[vm]));
-            if vm.replica.as_ref().is_some_and(|it| it.must_read_role) {
-                let warning = "it stays as an ordinary VM, because its role has not been read since the recovery";
-                plan.warnings.push(warning.into());
-            }
+            describe_deletion(&state, vm, &mut plan);
             plan
         };
         let plans = vms.iter().map(plan_of).collect();

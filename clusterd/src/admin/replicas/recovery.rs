@@ -2,6 +2,7 @@
 
 use cluster_model::remote::{Request, Response};
 use cluster_model::replica::{PointKind, ReplicaCommand};
+use cluster_model::storage::space::{self, Demand, FailoverDemands};
 use cluster_model::{ClusterState, Name, Outcome, Snapshot, Vm};
 use proto::admin::{
     ReplicaFailoverRequest, ReplicaPlan, ReplicaPlanned, ReplicaPointChoice, ReplicaSwitchRequest,
@@ -13,7 +14,7 @@ use super::{ReplicasService, check, planned, select, views};
 use crate::admin::Principal;
 use crate::admin::error::invalid;
 use crate::admin::operations::isolation::isolate;
-use crate::admin::service::parse_change;
+use crate::admin::service::{ChangeRequest, parse_change};
 use crate::admin::vm::spec;
 use crate::remote::client;
 
@@ -97,10 +98,17 @@ fn planned_from(
         let warning = "this point is suspect: it may differ from the primary of its time, so check the guest's data";
         plan.warnings.push(warning.into());
     }
-    if matches!(point.point(), Some((_, PointKind::Unverified))) {
-        plan.warnings
-            .push("this point was found after a restore, and may be inconsistent".into());
-    }
+    let warning = match point.point() {
+        Some((_, PointKind::Unverified)) => {
+            Some("this point was found after a restore, and may be inconsistent".to_owned())
+        }
+        Some((_, PointKind::Unreplicated)) => Some(format!(
+            "this point has the disks from before {} took over, and lacks everything that the VM has written there",
+            plan.remote
+        )),
+        _ => None,
+    };
+    plan.warnings.extend(warning);
     plan
 }
 
@@ -140,6 +148,15 @@ impl ReplicasService {
                     },
                 },
             ));
+        }
+        let mut demands = Vec::new();
+        for command in &commands {
+            demands.extend(space::demands(&state, &command.clone().into()));
+        }
+        if let Err(shortage) = Box::pin(self.admin.check_space(&change, demands, false)).await {
+            for plan in plans.iter_mut().filter(|it| it.problem.is_empty()) {
+                shortage.message().clone_into(&mut plan.problem);
+            }
         }
         if !request.dry_run {
             check(&plans)?;
@@ -260,22 +277,67 @@ impl ReplicasService {
             choice_for(&vms, request.point)?,
             self.node.clock().wall_ms(),
         );
-        let (mut plans, mut chosen) = (Vec::new(), Vec::new());
+        let (mut plans, mut chosen, mut demands) = (Vec::new(), Vec::new(), Vec::new());
         for vm in vms {
             let point = point_of(&state, vm, &choice, now_ms);
+            demands.push(match point {
+                Ok(point) => space::failover_demands(&state, vm, point),
+                Err(_) => FailoverDemands::default(),
+            });
             plans.push(planned_from(&state, vm, (&point, now_ms), |point| {
                 // A newer point may arrive before the entry does.
                 let id = (choice != ReplicaPointChoice::default()).then_some(point.id);
                 chosen.push((vm.id, id));
                 let mut plan = planned(&state, vm, ReplicaCommand::FailOver { vms: vec![(vm.id, id)] });
-                if point.disk_bytes.len() < vm.disks.len() {
+                if !state.restores_disks(vm, point) && point.disk_bytes.len() < vm.disks.len() {
                     plan.warnings.push("the disks that were added after this point stay as they are, and may be incomplete".into());
                 }
                 plan
             }));
         }
+        let (least, most): (Vec<_>, Vec<_>) =
+            demands.into_iter().map(|it| (it.least, it.most)).unzip();
+        let certain = Box::pin(self.shortages(&change, &least)).await;
+        let possible = if most == least {
+            certain.clone()
+        } else {
+            Box::pin(self.shortages(&change, &most)).await
+        };
+        for (plan, (certain, possible)) in plans.iter_mut().zip(certain.into_iter().zip(possible)) {
+            match (certain, possible) {
+                _ if !plan.problem.is_empty() => {}
+                (Some(shortage), _) => plan.problem = format!("not enough space {shortage}"),
+                (None, Some(shortage)) => plan
+                    .warnings
+                    .push(format!("the revert may run out of space {shortage}")),
+                (None, None) => {}
+            }
+        }
         let command = ReplicaCommand::FailOver { vms: chosen };
         self.carry_out((&change, request.dry_run), plans, command)
             .await
+    }
+
+    /// Describes, for each VM's demands, a volume that cannot meet those of all VMs.
+    async fn shortages(
+        &self,
+        change: &ChangeRequest<'_>,
+        demands: &[Vec<Demand>],
+    ) -> Vec<Option<String>> {
+        let mut short = self.admin.measure_demands(change, demands.concat()).await;
+        // Some servers report no size.
+        short.retain(|it| it.size_bytes > 0 && it.data_bytes > it.free_bytes);
+        let state = self.admin.state();
+        let describe = |own: &Vec<Demand>| {
+            let mut short = short.iter();
+            let found = short.find(|it| own.iter().any(|own| own.volume == it.volume))?;
+            Some(format!(
+                "on volume {}: {} MiB are free, but {} MiB are needed; enlarge the volume, or free space",
+                state.volume_label(found.volume),
+                found.free_bytes >> 20,
+                found.data_bytes.div_ceil(1 << 20)
+            ))
+        };
+        demands.iter().map(describe).collect()
     }
 }

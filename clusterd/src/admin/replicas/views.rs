@@ -48,6 +48,7 @@ pub(super) fn point(snapshot: &Snapshot) -> ReplicaPoint {
         at_ms: snapshot.at_ms,
         kind: kind.to_owned(),
         quiesced: snapshot.quiesced,
+        disk_bytes: snapshot.disk_bytes.clone(),
         suspect: snapshot.suspect,
     }
 }

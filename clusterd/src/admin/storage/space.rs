@@ -20,6 +20,14 @@ use crate::host::volume_files::VolumeFiles;
 /// Limits the delay that unresponsive volumes add to a request.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A volume's space, and the data that it is to take.
+pub(in crate::admin) struct MeasuredDemand {
+    pub(in crate::admin) volume: VolumeId,
+    pub(in crate::admin) size_bytes: u64,
+    pub(in crate::admin) free_bytes: u64,
+    pub(in crate::admin) data_bytes: u64,
+}
+
 impl AdminService {
     /// A volume that cannot be measured refuses nothing, because the copy also watches the free space.
     pub(in crate::admin) async fn check_space(
@@ -56,8 +64,23 @@ impl AdminService {
         demands: Vec<Demand>,
         replaces: bool,
     ) -> Result<(), Status> {
-        let state = self.state();
-        let check = async {
+        for it in self.measure_demands(change, demands).await {
+            let found = (it.size_bytes, it.free_bytes);
+            space::check(&self.state(), it.volume, found, it.data_bytes, replaces).map_err(
+                |shortage| status(Code::FailedPrecondition, "E-STORAGE", shortage.to_string()),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Adds up the demands on each volume that responds in time.
+    pub(in crate::admin) async fn measure_demands(
+        &self,
+        change: &ChangeRequest<'_>,
+        demands: Vec<Demand>,
+    ) -> Vec<MeasuredDemand> {
+        let (state, mut volumes) = (self.state(), Vec::new());
+        let measure = async {
             let mut totals: BTreeMap<VolumeId, u64> = BTreeMap::new();
             for demand in demands {
                 let mut bytes = if demand.sources.is_empty() {
@@ -79,23 +102,17 @@ impl AdminService {
                     .measure_volume(change.principal, &state, volume, Vec::new())
                     .await
                 {
-                    let fits = space::check(
-                        &state,
+                    volumes.push(MeasuredDemand {
                         volume,
-                        (found.size_bytes, found.free_bytes),
-                        bytes,
-                        replaces,
-                    );
-                    fits.map_err(|shortage| {
-                        status(Code::FailedPrecondition, "E-STORAGE", shortage.to_string())
-                    })?;
+                        size_bytes: found.size_bytes,
+                        free_bytes: found.free_bytes,
+                        data_bytes: bytes,
+                    });
                 }
             }
-            Ok(())
         };
-        tokio::time::timeout(CHECK_TIMEOUT, check)
-            .await
-            .unwrap_or(Ok(()))
+        let _ = tokio::time::timeout(CHECK_TIMEOUT, measure).await;
+        volumes
     }
 
     pub(super) async fn measure_volume(

@@ -123,7 +123,7 @@ pub fn vm(state: &ClusterState, soft: &SoftState, vm: &Vm) -> VmView {
         cpu_load: soft.cpu_load(vm),
         retrying: soft.retrying(vm).unwrap_or_default().to_owned(),
         storage_says: soft.storage_says(state, vm).unwrap_or_default(),
-        snapshots: snapshots(vm),
+        snapshots: snapshots(state, vm),
         reverts_to: vm
             .reverts_to
             .and_then(|id| vm.snapshot(id))
@@ -220,7 +220,7 @@ pub fn leases(state: &ClusterState, soft: &SoftState, vm: &Vm) -> Vec<LeaseView>
 }
 
 /// Lists a VM's snapshots, except deleted ones.
-pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
+pub fn snapshots(state: &ClusterState, vm: &Vm) -> Vec<SnapshotView> {
     // A replica replaces the snapshots of its passes all the time.
     let is_listed = |it: &&cluster_model::Snapshot| it.replica.is_none() || it.point().is_some();
     let wanted = vm
@@ -242,6 +242,7 @@ pub fn snapshots(vm: &Vm) -> Vec<SnapshotView> {
         deleting: false,
         description: known.description.clone(),
         schedule: (known.schedule.iter()).map(ToString::to_string).collect(),
+        restores_disks: state.restores_disks(vm, known),
         later_disks: disks_where(vm, |number, _| known.file_of(number).is_none()),
         grown_disks: disks_where(vm, |number, now_bytes| {
             known

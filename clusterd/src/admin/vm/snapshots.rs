@@ -152,7 +152,7 @@ impl AdminService {
         for snapshot in &mut all.snapshots {
             snapshot.deleted = false;
         }
-        let listed = views::snapshots(&all).into_iter().zip(&vm.snapshots);
+        let listed = views::snapshots(state, &all).into_iter().zip(&vm.snapshots);
         let listed = listed.map(|(mut view, snapshot)| async move {
             view.deleting = snapshot.deleted;
             if is_local {

@@ -13,6 +13,8 @@ use crate::node_lease::Lease;
 
 /// The size of one read. Each call reopens its files.
 const READ_BYTES: u32 = 16 << 20;
+/// The size of one write, well below the broker's limit for a message.
+const WRITE_BYTES: usize = 8 << 20;
 
 /// The node on whose behalf the broker writes a VM's files.
 #[derive(Clone, Copy, Debug)]
@@ -66,9 +68,34 @@ impl Broker {
             offset: 0,
         };
         let next_disk = (next_disk.disk < vm.disks.len()).then_some(next_disk);
-        // A disk that was added later stays as it is.
         let Some((_, disk_bytes)) = snapshot.file_of(from.disk) else {
-            return Ok(next_disk);
+            // A disk that was added later stays as it is, unless it takes the place of a detached one.
+            let number = snapshot.disk_number(from.disk);
+            if !(snapshot.detached.iter()).any(|it| Some(it.number as usize) == number) {
+                return Ok(next_disk);
+            }
+            let part = DiskPart {
+                disk: from.disk,
+                snapshot: snapshot.id,
+                since: None,
+                offset: from.offset,
+            };
+            let read = self.read_disk(state, vm, writer.uid, &part).await?;
+            // The new file is blank, or has the same data from an earlier attempt.
+            let mut pieces = read.pieces.into_iter().filter(|it| !it.data.is_empty());
+            while let Some(first) = pieces.next() {
+                let (mut bytes, mut batch) = (first.data.len(), vec![first]);
+                while bytes < WRITE_BYTES
+                    && let Some(piece) = pieces.next()
+                {
+                    bytes += piece.data.len();
+                    batch.push(piece);
+                }
+                self.write_blocks(state, vm, (writer, token), from.disk, batch)
+                    .await?;
+            }
+            let next = read.next.map(|offset| DiskPosition { offset, ..from });
+            return Ok(next.or(next_disk));
         };
         let request = wire::RevertDiskRequest {
             disk_bytes,
@@ -289,14 +316,19 @@ impl Broker {
         }
     }
 
-    /// The space that a snapshot's files occupy.
+    /// The space that a snapshot's files occupy, with the detached disks that no later one includes.
     pub async fn measure(
         &self,
         state: &ClusterState,
         vm: VmId,
         snapshot: &Snapshot,
     ) -> Result<u64, BrokerError> {
-        let files = wire_files(state, vm, &snapshot.files, &self.relays)?;
+        let all = state.vms.get(&vm).into_iter().flat_map(|it| &it.snapshots);
+        let later: Vec<&Snapshot> = all.filter(|it| it.id > snapshot.id).collect();
+        let is_last = |number: u32| (later.iter()).all(|it| it.file_of(number as usize).is_none());
+        let detached = snapshot.detached.iter().filter(|it| is_last(it.number));
+        let files = snapshot.files.iter().chain(detached.map(|it| &it.disk));
+        let files = wire_files(state, vm, files, &self.relays)?;
         self.ensure().await?;
         let measured = self.call(
             "measure a snapshot",
@@ -328,7 +360,7 @@ impl Broker {
         };
         let snapshot = readable(part.snapshot)?;
         let number = snapshot.disk_number(part.disk).ok_or_else(unknown)?;
-        let disk = vm.disks.get(number).ok_or_else(unknown)?;
+        let disk = vm.disk_of(snapshot, part.disk).ok_or_else(unknown)?;
         let since = part.since.map(readable).transpose()?;
         // The VM has not run since that snapshot.
         if since.is_some_and(|since| !since.is_made()) {

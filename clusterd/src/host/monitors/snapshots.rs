@@ -59,8 +59,9 @@ impl Monitor {
         for snapshot in new.chain(retired.iter().filter(|_| resumes)) {
             // An unused descriptor would keep a deleted file's space occupied.
             let is_saving = vm.saving().is_some_and(|saving| saving.id == snapshot.id);
-            let count = snapshot.disk_bytes.len() + usize::from(is_saving);
-            for file in snapshot.files.iter().take(count) {
+            let files = (0..vm.disks.len()).filter_map(|number| Some(snapshot.file_of(number)?.0));
+            let files = files.chain(snapshot.memory_file().filter(|_| is_saving));
+            for file in Vec::from_iter(files) {
                 let volume = state.volumes.get(&file.volume);
                 self.hand_over(volume.map_or("", |volume| &volume.url), &file.path)
                     .await?;

@@ -60,6 +60,30 @@ async fn a_vm_that_does_not_fit_is_refused_before_its_copy() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_on_a_full_volume_is_refused_or_says_what_it_waits_for() -> anyhow::Result<()> {
+    if !tests::all_or_skip("field") {
+        return Ok(());
+    }
+    let (pair, _small, folder) = start(2).await?;
+    let [east, west] = &pair.0;
+    east.does("replica create big --to-cluster west").await?;
+    west.replica_when("big", "the first point", |it| !it.points.is_empty())
+        .await?;
+    west.does("-y volume trash empty small").await?;
+    let filler = folder.join(".filler");
+    fs::write(&filler, vec![1; free_bytes(&folder)? - (256 << 10)])?;
+    west.refuses("replica test big", SHORTAGE).await?;
+    west.refuses("-y replica failover big", SHORTAGE).await?;
+
+    fs::remove_file(&filler)?;
+    west.arm("n1", "replica.after_role=hold")?;
+    let failover = ["-y", "--timeout", "2s", "replica", "failover", "big"];
+    let said = west.ctl(&failover).await?.err;
+    ensure!(said.contains("is not on its volume yet"), "{said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sparse_vm_is_accepted_and_aborted_when_space_runs_out() -> anyhow::Result<()> {
     if !tests::all_or_skip("field") {
         return Ok(());

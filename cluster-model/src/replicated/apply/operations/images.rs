@@ -47,7 +47,7 @@ impl ClusterState {
                 if snapshot.keeps == SnapshotKind::Changes {
                     return refuse(text!(ImageFromTracker, name = snapshot.name));
                 }
-                let disk = snapshot.disk_number(index).and_then(|it| vm.disks.get(it));
+                let disk = vm.disk_of(snapshot, index);
                 disk.zip(snapshot.disk_bytes.get(index).copied())
             }
         };

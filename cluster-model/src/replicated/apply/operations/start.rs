@@ -452,6 +452,7 @@ impl ClusterState {
             return refuse(why.unwrap_or_else(|| text!(MoveUnverifiedDisks, name)));
         }
         self.check_record(vm)?;
+        vm.check_no_detached_disk()?;
         for disk in &vm.disks {
             self.file_volume(disk.volume)?;
         }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::name_taken;
 use super::pairing::is_plain;
 use super::refuse;
-use crate::feature_levels::QUALIFIED_UUIDS;
+use crate::feature_levels::{QUALIFIED_UUIDS, SAFE_DEFAULTS};
 use crate::ids::{DiskId, LogIndex, NodeId, Token, VmId, VolumeId};
 use crate::replicated::command::remote::Offer;
 use crate::replicated::rejection::Rejection;
@@ -279,7 +279,8 @@ impl Importer<'_> {
                 .map(|disk| disk.grows_to.unwrap_or(0).max(disk.size_bytes));
             [memory_mib, vcpus, sizes.fold(0, u64::saturating_add) >> 20]
         };
-        let disks = replaced.map_or_else(|| offer.disks.clone(), |vm| offer.disks_with(vm));
+        let growing = replaced.filter(|_| self.state.level < SAFE_DEFAULTS);
+        let disks = growing.map_or_else(|| offer.disks.clone(), |vm| offer.disks_with(vm));
         let needed = size(
             &mut std::iter::once(&offer.spec).chain(&offer.pending),
             &disks,

@@ -114,6 +114,7 @@ impl ClusterState {
         self.check_at_rest(vm)?;
         // An offer does not say that the revert has begun, so the destination could cancel it.
         vm.check_not_partly_reverted()?;
+        vm.check_no_detached_disk()?;
         let reaches = |node: NodeId| {
             let mut volumes = vm.files().map(|file| self.volumes.get(&file.volume));
             volumes.all(|volume| volume.is_some_and(|volume| volume.reaches(node)))

@@ -107,14 +107,14 @@ impl ClusterState {
         let Ok((known, replica)) = self.replica_of(vm) else {
             return;
         };
-        let of_kind = |kind: PointKind| {
-            let points = known.points().rev();
-            points.filter(move |it| it.point().is_some_and(|(_, own)| own == kind))
-        };
-        let surplus = of_kind(PointKind::Retained).skip(replica.retention.count as usize);
+        let is_latest = |it: &&Snapshot| matches!(it.point(), Some((_, PointKind::Latest)));
+        let (latest, surplus) = (
+            known.points().filter(is_latest),
+            known.surplus_points(replica.retention.count),
+        );
         let newest = known.newest_received_point();
         let needed = [newest.map(|it| it.id), known.reverts_to];
-        let expired = of_kind(PointKind::Latest).chain(surplus).map(|it| it.id);
+        let expired = latest.chain(surplus).map(|it| it.id);
         let expired: Vec<SnapshotId> = expired
             .filter(|id| !needed.contains(&Some(*id)) && !self.is_snapshot_read(vm, *id))
             .collect();

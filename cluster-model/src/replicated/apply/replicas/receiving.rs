@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::super::{Applied, Entry};
 use super::points::NewPoint;
 use super::{expect, wait_for};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{LogIndex, NodeId, SnapshotId, Token, VmId};
 use crate::replicated::command::remote::Offer;
 use crate::replicated::event::Severity;
@@ -16,7 +17,7 @@ use crate::replicated::state::remotes::{Origin, Target};
 use crate::replicated::state::replicas::{
     IncomingPass, PassId, PassMethod, PassPosition, Replica, ReplicaId,
 };
-use crate::replicated::state::{Boot, ClusterState, Desired, Ownership, Vm};
+use crate::replicated::state::{Boot, ClusterState, Desired, Disk, Ownership, Vm};
 use crate::text::text;
 
 impl Vm {
@@ -60,7 +61,7 @@ impl ClusterState {
             ..Target::default()
         };
         let mut replica = Replica::new(id, target, false, true);
-        (replica.receiving.is_blank, replica.receiving.digest) = (true, offer.digest());
+        (replica.receiving.is_blank, replica.receiving.digest) = (true, offer.digest(self.level));
         (vm.replica, vm.created_at_ms) = (Some(Box::new(replica)), entry.at_ms);
         let origin = Origin {
             cluster: cluster.to_owned(),
@@ -95,10 +96,23 @@ impl ClusterState {
         known.pin_definition();
         known.preparation.blank_nvram = None;
         known.generation = offer.generation;
-        let revision = known.defined;
+        let (is_exact, digest) = (self.level >= SAFE_DEFAULTS, offer.digest(self.level));
+        if is_exact {
+            let staying = definition.disks.iter();
+            let staying = staying.filter_map(|it| self.own_disk(vm, it).cloned());
+            let staying: Vec<Disk> = staying.collect();
+            self.set_disks(entry, vm, staying)?;
+        }
+        let revision = self.vm(vm)?.defined;
         self.update_vm(entry, (vm, revision), &definition, &sizes)?;
         let known = self.vm_mut(vm)?;
         expect(known.pending.is_none())?;
+        // Only QEMU's devices are given slots, but those of a former QEMU guest still identify its disks.
+        if is_exact && known.pc().is_none() {
+            for (disk, offered) in known.disks.iter_mut().zip(&offer.disks) {
+                disk.slot = offered.slot;
+            }
+        }
         // The variables that the primary sends fit only its own flash size.
         if let (Boot::Disk(pc), Some(wanted)) = (&mut known.spec.boot, definition.spec.boot.pc()) {
             pc.flash_kib = wanted.flash_kib;
@@ -106,7 +120,7 @@ impl ClusterState {
         let disks = known.disks.iter().map(|it| (it.id, it.grows_to));
         let has_same_disks = disks.eq(disks_before.iter().map(|it| (it.id, None)));
         let receiving = &mut self.replica_mut(vm)?.receiving;
-        (receiving.digest, receiving.pass) = (offer.digest(), None);
+        (receiving.digest, receiving.pass) = (digest, None);
         receiving.base = receiving.base.filter(|_| has_same_disks);
         Ok(Outcome::Nothing)
     }

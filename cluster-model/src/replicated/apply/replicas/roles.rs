@@ -8,6 +8,7 @@ use super::super::remotes::printable;
 use super::super::{Applied, Entry};
 use super::points::NewPoint;
 use super::{expect, wait_for};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{SnapshotId, VmId, VolumeId};
 use crate::replicated::event::Severity;
 use crate::replicated::rejection::Rejection;
@@ -15,7 +16,7 @@ use crate::replicated::reply::Outcome;
 use crate::replicated::state::replicas::{
     PassId, PointKind, Replica, ReplicaId, ReplicaReport, ReplicaSnapshot, SiteRole,
 };
-use crate::replicated::state::{Boot, ClusterState, Desired, Vm};
+use crate::replicated::state::{ClusterState, Desired, Vm};
 use crate::text::text;
 
 /// A peer cannot use up the terms, which would prevent a failover.
@@ -51,6 +52,13 @@ impl Replica {
 }
 
 impl Vm {
+    /// The latest time up to which the disks are known to have every write, at either site.
+    fn last_shared_at_ms(&self) -> Option<u64> {
+        let sent_at_ms = self.replica.as_ref()?.sending.point_at_ms;
+        let created_at_ms = (self.created_at_ms > 0).then_some(self.created_at_ms);
+        (sent_at_ms.or(self.newest_point().map(|it| it.at_ms))).or(created_at_ms)
+    }
+
     /// Distrusts the record of a replica after a recovery, which has discarded the VM's change trackers.
     pub(in crate::replicated::apply) fn distrust_replica(&mut self) {
         let Some(replica) = &mut self.replica else {
@@ -109,9 +117,12 @@ impl ClusterState {
                     vm,
                     &text!(Superseded, name = &name, cluster = &cluster),
                 );
+                let sent_at_ms = self.replica_of(vm)?.1.sending.point_at_ms;
+                let sent_at_ms = sent_at_ms.filter(|_| self.level >= SAFE_DEFAULTS);
                 self.forget_passes(entry, vm);
                 self.set_desired(entry, vm, Desired::Stopped, false, None)?;
                 let replica = self.replica_mut(vm)?;
+                replica.sending.point_at_ms = sent_at_ms;
                 replica.enter(peer.term);
                 replica.receiving.must_keep = Some(PointKind::Unreplicated);
                 let detail = text!(Superseded, name, cluster);
@@ -158,7 +169,9 @@ impl ClusterState {
             return;
         };
         // Nothing was written after the point.
-        known.reverts_to = None;
+        if known.reverts_to.take().is_some() && self.level >= SAFE_DEFAULTS {
+            known.revert_begun = false;
+        }
         let point_at_ms = known.newest_point().map(|it| it.at_ms);
         if let Some(replica) = &mut known.replica {
             replica.sending.point_at_ms = point_at_ms;
@@ -200,22 +213,11 @@ impl ClusterState {
         term: u64,
         point: Option<SnapshotId>,
     ) -> Result<(), Rejection> {
-        let token = self.renew_stopped_token(entry, vm)?;
-        self.forget_passes(entry, vm);
+        self.restore_point(entry, vm, point)?;
         self.remotes.unconfirmed.remove(&vm);
-        let known = self.vm(vm)?;
-        let point = point.and_then(|id| known.snapshot(id));
-        let mut then = point.map_or_else(|| known.clone(), |it| known.defined_at(it));
-        if let Boot::Disk(pc) = &mut then.spec.boot {
-            pc.cdroms.retain(|name| self.images.contains_key(name));
-        }
-        let has_changed =
-            |id: &SnapshotId| known.read_through(*id).is_some_and(|it| !it.is_empty());
-        let reverts_to = point.map(|it| it.id).filter(has_changed);
         let known = self.vm_mut(vm)?;
-        known.pin_definition();
-        (known.spec, known.disks, known.reverts_to) = (then.spec, then.disks, reverts_to);
-        (known.defined, known.held) = (entry.index, None);
+        known.held = None;
+        let token = known.ownership.token;
         let replica = self.replica_mut(vm)?;
         replica.enter(term);
         replica.takeover = Some(token);
@@ -235,7 +237,13 @@ impl ClusterState {
         if let Some(kind) = replica.receiving.must_keep {
             self.atomically(|state| state.keep_own_disks(entry, vm, kind))?;
         }
-        self.replica_mut(vm)?.recorded = Some((revision, volume));
+        let is_current_level = self.level >= SAFE_DEFAULTS;
+        let replica = self.replica_mut(vm)?;
+        replica.recorded = Some((revision, volume));
+        // No pass runs before the role is recorded, so the problem was with this step.
+        if is_current_level && replica.is_primary() {
+            replica.problem = None;
+        }
         self.vm_mut(vm)?.review_claim();
         // An entry numbers only one snapshot, so a takeover with its tracker waits for the next report.
         match self.vm(vm)?.snapshot(SnapshotId::of(entry.index)) {
@@ -250,6 +258,8 @@ impl ClusterState {
         vm: VmId,
         kind: PointKind,
     ) -> Result<(), Rejection> {
+        let shared_at_ms = self.vm(vm)?.last_shared_at_ms();
+        let shared_at_ms = shared_at_ms.filter(|_| self.level >= SAFE_DEFAULTS);
         let known = self.vm_mut(vm)?;
         let is_partial = known.reverts_to.take().is_some();
         (known.revert_begun, known.resumes_from, known.held) = (false, None, None);
@@ -260,7 +270,7 @@ impl ClusterState {
             } else {
                 kind
             }),
-            at_ms: entry.at_ms,
+            at_ms: shared_at_ms.unwrap_or(entry.at_ms).min(entry.at_ms),
             quiesced: None,
         };
         let point = self.add_point(entry, vm, point)?;

@@ -15,7 +15,7 @@ use crate::replicated::state::{
 
 impl TrashedSnapshots {
     fn files(&self) -> impl Iterator<Item = &Disk> {
-        self.snapshots.iter().flat_map(|it| &it.files)
+        self.snapshots.iter().flat_map(Snapshot::all_files)
     }
 }
 

@@ -2,18 +2,48 @@
 //!
 //! A snapshot keeps the disks and sizes that the VM had when it was taken. Disks only grow, and one that a snapshot
 //! includes cannot be removed. Each snapshot therefore covers a part of what the next one covers, and a merge simply
-//! drops the rest. The first disk stays first: a monitor reports its snapshots as those of the VM.
+//! drops the rest. The first disk stays first, because older monitors report its snapshots as those of the VM.
+//!
+//! A replica must follow any change of its primary, so it *detaches* a disk instead, and no later snapshot includes that.
 
-use crate::feature_levels::SNAPSHOT_LAYOUTS;
-use crate::replicated::state::{ClusterState, Disk, Snapshot, SnapshotKind, Vm};
+use crate::feature_levels::{SAFE_DEFAULTS, SNAPSHOT_LAYOUTS};
+use crate::replicated::rejection::Rejection;
+use crate::replicated::state::{ClusterState, DetachedDisk, Disk, Snapshot, SnapshotKind, Vm};
+use crate::text::text;
 
 impl Snapshot {
     fn is_readable_contents(&self) -> bool {
         self.keeps == SnapshotKind::Contents && !self.deleted
     }
+
+    /// Whether the VM has none of its disks any more, so that a monitor has nothing to preserve for it.
+    pub(super) fn is_wholly_detached(&self) -> bool {
+        !self.detached.is_empty() && self.detached.len() == self.disk_bytes.len()
+    }
 }
 
 impl Vm {
+    /// Whether the pending revert fills new disks from detached ones. Each disk then has its index in that snapshot.
+    pub(crate) fn revert_copies_disks(&self) -> bool {
+        let snapshot = self.reverts_to.and_then(|id| self.snapshot(id));
+        snapshot.is_some_and(|it| !it.detached.is_empty())
+    }
+
+    /// Refuses to move a VM's files while a snapshot needs a detached disk, which no move copies.
+    pub(crate) fn check_no_detached_disk(&self) -> Result<(), Rejection> {
+        match self.snapshots.iter().find(|it| !it.detached.is_empty()) {
+            Some(snapshot) => Err(Rejection::BadSpec {
+                field: "storage".into(),
+                problem: text!(
+                    SnapshotHasDetachedDisk,
+                    snapshot = snapshot.name,
+                    vm = self.name
+                ),
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Whether a backup, clone or new image is reading the VM. These rely on its present disks.
     pub(crate) fn is_being_copied(&self) -> bool {
         let mut snapshots = self.snapshots.iter();
@@ -62,7 +92,11 @@ impl Vm {
         let snapshots = self.snapshots.iter_mut();
         for snapshot in snapshots.filter(|it| it.keeps == SnapshotKind::Contents) {
             let number = |index| {
-                let id = before.get(snapshot.disk_number(index)?)?.id;
+                let number = snapshot.disk_number(index)?;
+                if number >= DetachedDisk::NUMBER_MIN as usize {
+                    return Some(number as u32);
+                }
+                let id = before.get(number)?.id;
                 Some(disks.iter().position(|disk| disk.id == id)? as u32)
             };
             let numbers: Option<Vec<u32>> = (0..snapshot.disk_bytes.len()).map(number).collect();
@@ -91,6 +125,12 @@ impl Vm {
 }
 
 impl ClusterState {
+    /// Whether a revert to the snapshot also restores its list of disks and their sizes.
+    pub fn restores_disks(&self, vm: &Vm, snapshot: &Snapshot) -> bool {
+        let is_exact = snapshot.point().is_some() || !snapshot.detached.is_empty();
+        self.level >= SAFE_DEFAULTS && (is_exact || vm.revert_copies_disks())
+    }
+
     /// Whether the VM's snapshots allow it to have these disks.
     pub(crate) fn snapshots_allow(&self, vm: &Vm, disks: &[Disk]) -> bool {
         let stays = |(number, disk): (usize, &Disk)| {
@@ -99,11 +139,13 @@ impl ClusterState {
                 || snapshots
                     .all(|it| it.keeps == SnapshotKind::Changes || it.file_of(number).is_none())
         };
+        let keeps_first = disks.first().map(|it| it.id) == vm.disks.first().map(|it| it.id);
         !vm.has_lasting_contents()
             || (self.level >= SNAPSHOT_LAYOUTS
                 && vm.snapshots.iter().any(Snapshot::is_readable_contents)
                 && !vm.is_being_copied()
-                && disks.first().map(|it| it.id) == vm.disks.first().map(|it| it.id)
+                && !vm.revert_copies_disks()
+                && (keeps_first || (vm.is_replica() && self.level >= SAFE_DEFAULTS))
                 && vm.disks.iter().enumerate().all(stays))
     }
 }

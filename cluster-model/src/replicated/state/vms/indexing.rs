@@ -32,8 +32,8 @@ pub(super) fn keys_of(vm: &Vm) -> impl Iterator<Item = Key> + '_ {
         luns.chain(wwpns.map(|wwpn| Key::Wwpn(wwpn.0)))
     });
     let snapshots = vm.snapshots.iter().flat_map(|known| &known.files);
-    let maps = vm.reserved_disks().filter_map(Disk::map_file);
-    let files = vm.reserved_disks().chain(snapshots);
+    let maps = vm.held_disks().filter_map(Disk::map_file);
+    let files = vm.held_disks().chain(snapshots);
     (single.into_iter().chain(nics).flatten())
         .chain(files.map(|disk| Key::file(disk.volume, &disk.path)))
         .chain((vm.left_behind.iter()).map(|left| Key::file(left.volume, &left.path)))

@@ -108,13 +108,15 @@ export const cancelSwitch = ({ vm }: Replica) =>
     done: `Cancelled the switch of ${vm}`,
   });
 
-export const remove = ({ vm, remote, role }: Replica) =>
+export const remove = ({ vm, remote, role, points }: Replica) =>
   confirm({
     title: `End the replication of ${vm}`,
     text:
-      role === "replica"
-        ? "This deletes the replica and all its recovery points."
-        : `The VM stays here, and ${remote} keeps its copy and its recovery points.`,
+      role === "primary"
+        ? `The VM stays here, and ${remote} keeps its copy and its recovery points.`
+        : points.length > 0
+          ? "The copy stays as a stopped VM, with its recovery points as snapshots and its NICs disconnected."
+          : "The replica has no recovery point yet, so its incomplete disks are deleted.",
     action: "End replication",
     danger: true,
     operation: "ReplicaDelete",

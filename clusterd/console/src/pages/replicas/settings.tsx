@@ -111,7 +111,8 @@ export function CreateDialog() {
   );
 }
 
-export function EditDialog({ replica: { vm, role, sending: oldSending, retention: old } }: { replica: Replica }) {
+export function EditDialog({ replica }: { replica: Replica }) {
+  const { vm, role, points, sending: oldSending, retention: old } = replica;
   const sending = useSending(oldSending);
   const { values, field } = useForm({
     keep: String(old?.keep ?? ""),
@@ -125,7 +126,10 @@ export function EditDialog({ replica: { vm, role, sending: oldSending, retention
     space_bytes: parseSize(values.space) ?? 0,
   };
   const lowers = retention.keep < (old?.keep ?? 0);
-  const prune = lowers && values.prune;
+  const retained = points.filter(({ kind }) => kind === "retained").reverse();
+  const newest = points.findLast(({ kind }) => kind === "retained" || kind === "latest");
+  const dropped = lowers ? retained.slice(retention.keep).filter((point) => point !== newest) : [];
+  const prune = dropped.length > 0 && values.prune;
   const retentionFlags = { keep: values.keep, "keep-every": values.every, space: values.space || "off", prune };
   const sends = role === "primary";
   const submit = async () => {
@@ -148,7 +152,13 @@ export function EditDialog({ replica: { vm, role, sending: oldSending, retention
             <NumberField required label="Older points to keep" max={31} {...field("keep")} />
             <DurationField required label="Time between them" {...field("every")} />
           </FieldRow>
-          {lowers && <CheckField label="Delete the points that are no longer kept" {...field("prune")} />}
+          {dropped.length > 0 && (
+            <CheckField
+              label="Delete the points that are no longer kept"
+              hint={dropped.map(({ name }) => name).join(", ")}
+              {...field("prune")}
+            />
+          )}
           <SizeField
             label="Space for the points"
             hint="New data is refused while the points take more."

@@ -179,7 +179,7 @@ export function SnapshotDialog({ vm }: { vm: Vm }) {
 }
 
 function RevertDialog({ vm, snapshot }: { vm: Vm; snapshot: Snapshot }) {
-  const { later_disks, grown_disks } = snapshot;
+  const { later_disks, grown_disks, restores_disks } = snapshot;
   const canResume = snapshot.memory && later_disks.length + grown_disks.length === 0;
   const [resume, setResume] = useState(canResume);
   const disks = (numbers: number[]) => list(numbers.map((number) => `disk ${number}`));
@@ -197,10 +197,11 @@ function RevertDialog({ vm, snapshot }: { vm: Vm; snapshot: Snapshot }) {
         At the next start, the disks return to their state of {dateTime(snapshot.at)}. Later writes are lost, unless
         another snapshot has them.
       </p>
-      {later_disks.length > 0 && (
+      {restores_disks && <Notice tone="warn">The VM gets exactly the disks and sizes that it had then.</Notice>}
+      {!restores_disks && later_disks.length > 0 && (
         <Notice tone="info">Disks that were added later keep their data: {disks(later_disks)}.</Notice>
       )}
-      {grown_disks.length > 0 && (
+      {!restores_disks && grown_disks.length > 0 && (
         <Notice tone="warn">
           Disks that have grown keep their size, and the added part is erased: {disks(grown_disks)}.
         </Notice>

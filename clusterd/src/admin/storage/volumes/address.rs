@@ -267,7 +267,7 @@ fn check_fills(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Resu
 fn check_complete(state: &ClusterState, volume: &Volume, files: &FileSizes) -> Result<(), Status> {
     check_fills(state, volume, files)?;
     for vm in state.vms.records() {
-        let disks = vm.reserved_disks().map(|disk| (disk, disk.size_bytes));
+        let disks = vm.held_disks().map(|disk| (disk, disk.size_bytes));
         let snapshots = vm.snapshots.iter().filter(|it| !it.deleted);
         let snapshots = snapshots.flat_map(|it| &it.files).map(|file| (file, 0));
         for (file, bytes_min) in disks.chain(snapshots) {

@@ -98,6 +98,7 @@ impl Importer<'_> {
             };
             snapshot.keeps == SnapshotKind::Contents
                 && has_its_disks
+                && snapshot.detached.is_empty()
                 && files.clone().count() == count
                 && (count..=count + 1).contains(&snapshot.files.len())
                 && check_description(&snapshot.description).is_ok()

@@ -1,10 +1,15 @@
 //! Maps the definition of another cluster's VM to that of its replica. The offer is as untrusted as that of a move.
 //!
-//! A disk is identified by its slot. Points need all of their disks, so a replica's disks never shrink or go: a pass
-//! zeroes what the primary no longer has.
+//! A replica has exactly the primary's disks. Each keeps the file of its slot unless that is too large, because a pass
+//! then sends only the differences. The other files stay with the points that include them.
+//!
+//! Below level 6, a replica's disks never shrink or go: a pass zeroes what the primary no longer has.
+
+use std::collections::BTreeMap;
 
 use super::super::refuse;
 use super::{Arrival, Importer};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{LogIndex, Token, VolumeId};
 use crate::replicated::command::remote::Offer;
 use crate::replicated::rejection::Rejection;
@@ -18,8 +23,8 @@ use crate::text::text;
 type Sizes = Vec<(VolumeId, String, u64)>;
 
 impl Offer {
-    /// A digest of everything that decides a replica's definition.
-    pub(crate) fn digest(&self) -> u64 {
+    /// A digest of everything that decides a replica's definition, which includes the receiver's level.
+    pub(crate) fn digest(&self, level: u32) -> u64 {
         let options = |it: &Disk| {
             (
                 it.size_bytes,
@@ -33,6 +38,7 @@ impl Offer {
         let disks: Vec<_> = self.disks.iter().map(options).collect();
         let json = crate::json::encode(&(&self.spec, disks, &self.images, self.generation));
         crate::replicated::state::digest(&json.unwrap_or_default())
+            ^ u64::from(level >= SAFE_DEFAULTS)
     }
 
     /// The index of the offered disk that each of a replica's disks copies.
@@ -45,7 +51,7 @@ impl Offer {
         replica.disks.iter().enumerate().map(source).collect()
     }
 
-    /// The disks that a replica has after it has taken this definition.
+    /// The disks that a replica has below level 6, after it has taken this definition.
     pub(super) fn disks_with(&self, replica: &Vm) -> Vec<Disk> {
         let mut disks = self.disks.clone();
         for (own, source) in replica.disks.iter().zip(self.sources(replica)) {
@@ -181,7 +187,8 @@ impl Importer<'_> {
     }
 
     fn replica_disks(&self, vm: &Vm) -> Result<(Vec<DiskSpec>, Sizes), Rejection> {
-        let (offered, sources) = (&self.offer.disks, self.offer.sources(vm));
+        let (offered, mut sources) = (&self.offer.disks, self.offer.sources(vm));
+        let is_exact = self.state.level >= SAFE_DEFAULTS;
         let spec_of = |file: &Disk, options: &Disk| {
             let volume = self.state.volumes.get(&file.volume)?.name.clone();
             Some(DiskSpec {
@@ -194,8 +201,14 @@ impl Importer<'_> {
             })
         };
         let (mut disks, mut sizes) = (Vec::new(), Sizes::new());
-        for (own, source) in vm.disks.iter().zip(&sources) {
-            let source = source.and_then(|index| offered.get(index as usize));
+        let mut replaced = BTreeMap::new();
+        for (own, index) in vm.disks.iter().zip(&mut sources) {
+            let source = index.and_then(|index| offered.get(index as usize));
+            let own_bytes = own.grows_to.unwrap_or(own.size_bytes);
+            if is_exact && source.is_none_or(|it| it.size_bytes < own_bytes) {
+                replaced.extend(index.take().map(|index| (index, own.volume)));
+                continue;
+            }
             if let Some(larger) = source.filter(|it| it.size_bytes > own.size_bytes) {
                 sizes.push((own.volume, own.path.clone(), larger.size_bytes));
             }
@@ -205,16 +218,19 @@ impl Importer<'_> {
         for (index, disk) in offered.iter().enumerate() {
             if !sources.contains(&Some(index as u32)) {
                 let file = Disk {
-                    volume: self.volume_for_new(vm, disk)?,
+                    volume: match replaced.get(&(index as u32)) {
+                        Some(volume) => *volume,
+                        None => self.volume_for_new(vm, disk)?,
+                    },
                     path: String::new(),
                     ..disk.clone()
                 };
                 disks.push((Some(index), spec_of(&file, disk)));
             }
         }
-        // The order is the primary's, except that snapshots need their first disk to stay first.
-        if vm.pc().is_some()
-            && let Some(others) = disks.get_mut(1..)
+        // The order is the primary's. Below level 6, the first disk stays first.
+        if (is_exact || vm.pc().is_some())
+            && let Some(others) = disks.get_mut(usize::from(!is_exact)..)
         {
             others.sort_by_key(|(position, _)| position.unwrap_or(usize::MAX));
         }
