@@ -257,7 +257,7 @@ impl Site {
         })
     }
 
-    /// Waits until the definition on each of the VM's volumes has its disks and its points. Unless a merge is being held,
+    /// Waits until the definition on each of the VM's volumes has its disks, role and points. Unless a merge is being held,
     /// it must name no other point.
     pub fn wait_for_definitions(&self, is_merging: bool) -> anyhow::Result<()> {
         let disks = |it: &Value| -> Vec<[Value; 2]> {
@@ -270,7 +270,8 @@ impl Site {
             prefixes.iter().any(|it| word.starts_with(it))
         };
         self.client().eventually(|| {
-            let (view, points) = (self.view(VM)?, self.listed_points()?);
+            let (view, replica) = (self.view(VM)?, self.replica()?);
+            let (points, newest) = (items(&replica, "points"), &replica["newest_point_at_ms"]);
             let listed: BTreeSet<&str> = points.iter().map(|it| text(it, "name")).collect();
             for disk in items(&view, "disks") {
                 let file = StoredFile {
@@ -279,10 +280,14 @@ impl Site {
                 };
                 let stored = String::from_utf8(file.read()?)?;
                 let named: BTreeSet<&str> = stored.split('"').filter(is_point).collect();
+                let parsed: Value = serde_json::from_str(&stored)?;
+                // Older builds store no role.
+                let record = &parsed["role"]["replicated"]["record"];
                 ensure!(
-                    disks(&serde_json::from_str(&stored)?) == disks(&view)
+                    disks(&parsed) == disks(&view)
+                        && (record.is_null() || record["point_at_ms"] == *newest)
                         && (named == listed || (is_merging && named.is_superset(&listed))),
-                    "{file} lacks the present disks, or the points {listed:?}: {stored}"
+                    "{file} lacks the present disks and role, or the points {listed:?}: {stored}"
                 );
             }
             Ok(())
