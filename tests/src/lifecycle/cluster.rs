@@ -232,13 +232,16 @@ impl Cluster {
             .note(format!("clusterctl {}", restore.join(" ")));
         let args = [&["-s", &socket][..], &restore].concat();
         self.client.spawn_args(&args)?.finish()?;
+        // The restore has suspended the token, and the socket needs none.
+        self.client
+            .variables
+            .retain(|(variable, _)| *variable != "CLUSTERCTL_TOKEN");
         let create = format!("-s {socket} token create admin --role admin");
-        let created = self.client.run(&create)?;
-        for (variable, value) in &mut self.client.variables {
-            if *variable == "CLUSTERCTL_TOKEN" {
-                *value = text(&created, "token").into();
-            }
+        let token = text(&self.client.run(&create)?, "token").to_owned();
+        if let Some(reader) = &mut self.client.reader {
+            reader.use_token(&token)?;
         }
+        self.client.variables.push(("CLUSTERCTL_TOKEN", token));
         self.client.eventually(|| self.client.query("status"))?;
         for node in 1..self.local.nodes.len() {
             self.join(node)?;

@@ -41,6 +41,13 @@ impl Reader {
         }
     }
 
+    /// Sends this access token from the next connection on.
+    pub fn use_token(&mut self, token: &str) -> Result<(), CliError> {
+        self.endpoint.token = Some(clusterctl::client::token(token)?);
+        self.disconnect();
+        Ok(())
+    }
+
     /// Closes the connection, because its node may be gone.
     pub fn disconnect(&self) {
         self.connection.take();
