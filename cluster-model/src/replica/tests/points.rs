@@ -122,6 +122,20 @@ fn a_detached_disk_lasts_as_long_as_its_points() {
 }
 
 #[test]
+fn a_recovery_deletes_no_detached_disk() {
+    let (mut sites, _) = history();
+    let detached: Vec<_> = sites.vm(1).detached_disks().cloned().collect();
+    sites.worlds[1].recover();
+    let kept = sites.worlds[1]
+        .state
+        .leftovers
+        .values()
+        .filter(|it| it.keep);
+    let kept: Vec<&String> = kept.map(|it| &it.path).collect();
+    assert!(detached.iter().all(|it| kept.contains(&&it.path)));
+}
+
+#[test]
 fn a_replica_from_level_5_gets_the_exact_disks_with_its_next_point() {
     let mut sites = Sites::new(true);
     sites.worlds[1].state.level = REPLICAS;

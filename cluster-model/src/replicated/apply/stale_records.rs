@@ -85,7 +85,7 @@ impl ClusterState {
         let snapshots = self.vms.get(&id).into_iter().flat_map(|vm| &vm.snapshots);
         let files: Vec<String> = snapshots
             .filter(|snapshot| snapshot.keeps == SnapshotKind::Contents)
-            .flat_map(|snapshot| &snapshot.files)
+            .flat_map(crate::Snapshot::all_files)
             .map(|file| Leftover::key(file.volume, &file.path))
             .collect();
         let discarded = self.invalidate_snapshots(entry.at_ms, id);
