@@ -12,7 +12,8 @@ use crate::replicated::rules::file_names::{is_snapshot_file_of, snapshot_file_ag
 use crate::replicated::rules::snapshots::BLOCK_BYTES;
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
-    ClusterState, FoundSnapshots, ListedFiles, Snapshot, SnapshotHistory, SnapshotKind, Vm,
+    ClusterState, DetachedDisk, FoundSnapshots, ListedFiles, Snapshot, SnapshotHistory,
+    SnapshotKind, Vm,
 };
 
 /// What the files say about one snapshot of a definition.
@@ -77,6 +78,18 @@ impl SnapshotHistory {
     pub(super) fn unlisted(&self) -> usize {
         let listed = self.snapshots.iter().filter(|it| !it.deleted);
         self.count.saturating_sub(listed.count())
+    }
+
+    /// The files of the disks that only its snapshots have.
+    pub fn detached_files(&self) -> BTreeSet<String> {
+        let detached = self.snapshots.iter().flat_map(|it| &it.detached);
+        detached.map(|it| it.disk.path.clone()).collect()
+    }
+
+    /// Whether one of the VM's disks has another position here, so that the snapshots do not fit its record.
+    pub(super) fn reorders(&self, vm: &Vm) -> bool {
+        let mut pairs = self.disks.iter().zip(&vm.disks);
+        pairs.any(|((_, path), own)| own.made && *path != own.path)
     }
 
     pub(super) fn has_points(&self) -> bool {
@@ -168,6 +181,10 @@ impl SnapshotHistory {
         let mut volumes = BTreeMap::new();
         for (number, (former, path)) in self.disks.iter().enumerate() {
             if self.snapshots.iter().all(|it| it.file_of(number).is_none()) {
+                // Its volume may hold the detached disk that it has replaced.
+                if let Some((volume, _)) = disk_at(number) {
+                    volumes.entry(*former).or_insert(volume);
+                }
                 continue;
             }
             let (volume, _) = disk_at(number).filter(|(_, now)| *now == path.as_str())?;
@@ -262,6 +279,19 @@ fn examine(
             Some(_) | None => return Condition::Lost,
         }
         file.made = true;
+    }
+    for DetachedDisk { disk, .. } in &mut snapshot.detached {
+        let Some(volume) = volumes.get(&disk.volume) else {
+            return Condition::Lost;
+        };
+        disk.volume = *volume;
+        // Nothing writes or claims it, so its token proves nothing.
+        let is_there = |files: &&ListedFiles| {
+            (files.get(&disk.path)).is_some_and(|(size_bytes, _)| *size_bytes >= disk.size_bytes)
+        };
+        if !state.is_adoptable(*volume, &disk.path) || !listed.get(volume).is_none_or(is_there) {
+            return Condition::Lost;
+        }
     }
     if is_deleted {
         snapshot.resume_merge();

@@ -223,6 +223,8 @@ impl StoredHistory {
         }
         let mut commands = snapshots.map_or_else(Vec::new, |it| report.in_parts(it));
         commands.extend(is_unknown.then(|| report.replica(FoundReplica::Unknown)));
+        let is_reordered = as_replica.is_some() && history.is_some_and(|it| it.reorders(vm));
+        commands.extend(is_reordered.then(|| report.replica(FoundReplica::Reordered)));
         let is_deleted = vm.is_replica() && self.role == Some(DefinedRole::Ordinary);
         commands.extend(is_deleted.then(|| report.replica(FoundReplica::Deleted)));
         if let Some(DefinedRole::Replicated { record, hardware }) = &self.role {

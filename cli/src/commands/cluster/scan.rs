@@ -174,6 +174,11 @@ async fn scan(connection: &mut Connection, args: &Args) -> Result<Scan, CliError
             .clone()
             .any(|disk| disk.volume == args.scan && disk.path == file.path)
     });
+    files.retain(|file| {
+        !stored
+            .iter()
+            .any(|vm| vm.detached_files.contains(&file.path))
+    });
     let mut skipped = Vec::new();
     for file in files.extract_if(.., |file| unattached.contains_key(&file.path)) {
         let vm = &unattached[&file.path];

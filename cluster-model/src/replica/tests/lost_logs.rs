@@ -11,8 +11,8 @@ use crate::replicated::state::{
     DefinedDisk, ListedFiles, MergeStage, SnapshotHistory, VolumeListing,
 };
 use crate::storage::stored_history::{DefinedRole, FoundFiles, StoredHistory};
-use crate::testing::{World, name};
-use crate::{ClusterState, Command, Desired, DiskSource, SnapshotKind, Vm, worded};
+use crate::testing::{World, disk, name};
+use crate::{ClusterState, Command, Desired, DiskSource, DiskSpec, SnapshotKind, Vm, worded};
 
 /// A site's volume at the moment when its log is lost.
 struct Volume {
@@ -282,11 +282,36 @@ fn points_return_with_hardware_that_is_newer_than_the_backup() {
 }
 
 #[test]
+fn a_scan_returns_the_points_of_a_disk_that_the_primary_has_shrunk() {
+    let mut sites = Sites::replicating();
+    let former = sites.vm(1).disks[0].clone();
+    sites.stop(0);
+    for (label, size_bytes) in [("large", 2 << 20), ("small", 1 << 20)] {
+        let other = DiskSpec {
+            size_bytes,
+            ..disk(label)
+        };
+        sites.define(0, |_| {}, vec![other]);
+        sites.cycle(0);
+    }
+    let mut volume = Volume::of(&sites, 1);
+    volume.scan(&mut sites, 1);
+    let vm = sites.vm(1);
+    let oldest = vm.at_snapshot(vm.points().next().unwrap());
+    assert_eq!(oldest.disks[0].path, former.path);
+    assert_ne!(vm.disks[0].path, former.path);
+
+    volume.listing.files.remove(&former.path);
+    volume.scan(&mut sites, 1);
+    assert_eq!(sites.vm(1).points().count(), 1);
+}
+
+#[test]
 fn a_replica_with_other_disks_is_left_to_a_scan() {
     let mut sites = Sites::replicating();
     let (backup, mut volume) = (sites.worlds[1].state.clone(), Volume::of(&sites, 1));
     let other = DefinedDisk {
-        volume_name: "other".into(),
+        volume_name: "shared".into(),
         volume_uuid: "other".into(),
         path: "added.raw".into(),
         made: true,
@@ -296,6 +321,23 @@ fn a_replica_with_other_disks_is_left_to_a_scan() {
     let state = &sites.worlds[1].state;
     assert!(state.vms.is_empty() && state.leftovers.values().all(|it| it.keep));
     assert!(worded(&state.events.back().unwrap().detail).contains("--scan shared"));
+
+    // Its files and its definition have all left the volume.
+    (volume.history, volume.listing) = Default::default();
+    volume.restore(&mut sites.worlds[1], &backup);
+    assert!(sites.worlds[1].state.vms.is_empty());
+}
+
+#[test]
+fn a_replica_whose_disks_have_another_order_is_left_to_a_scan() {
+    let mut sites = Sites::replicating();
+    sites.stop(0);
+    sites.define(0, |_| {}, vec![disk("db"), disk("log")]);
+    sites.cycle(0);
+    let mut backup = sites.worlds[1].state.clone();
+    backup.vms.get_mut(&sites.vm(1).id).unwrap().disks.reverse();
+    Volume::of(&sites, 1).restore(&mut sites.worlds[1], &backup);
+    assert!(sites.worlds[1].state.vms.is_empty());
 }
 
 #[test]

@@ -129,14 +129,23 @@ impl ClusterState {
         (reverts_to, revert_begun): (Option<SnapshotId>, bool),
         resumes_from: Option<SnapshotId>,
     ) -> Result<(), Rejection> {
-        for file in snapshots.iter().flat_map(|it| &it.files) {
-            self.leftovers
-                .remove(&Leftover::key(file.volume, &file.path));
+        for file in snapshots.iter().flat_map(Snapshot::all_files) {
+            for path in std::iter::once(file.path.clone()).chain(file.map_file().map(|it| it.path))
+            {
+                self.leftovers.remove(&Leftover::key(file.volume, &path));
+            }
         }
+        let detached = snapshots.iter().flat_map(|it| &it.detached);
+        let detached: BTreeSet<u32> = detached.map(|it| it.number).collect();
         let level = self.level;
         let vm = self.vm_mut(vm)?;
         for found in snapshots {
-            let id = vm.adopt_snapshot(found.clone(), level);
+            let mut snapshot = found.clone();
+            // The IDs of another log may be taken. No entry records a disk under the lowest ones.
+            for it in &mut snapshot.detached {
+                it.disk.id = DiskId(detached.range(..it.number).count() as u64);
+            }
+            let id = vm.adopt_snapshot(snapshot, level);
             if reverts_to == Some(found.id) {
                 (vm.reverts_to, vm.revert_begun) = (Some(id), revert_begun);
             }
@@ -153,7 +162,7 @@ impl ClusterState {
         index: LogIndex,
         snapshots: &[Snapshot],
     ) -> Result<(), Rejection> {
-        let mut files = snapshots.iter().flat_map(|it| &it.files);
+        let mut files = snapshots.iter().flat_map(Snapshot::all_files);
         let are_free = files.all(|file| self.is_adoptable(file.volume, &file.path));
         if are_free && snapshots.len() <= SNAPSHOTS_MAX && (snapshots.len() as u64) < index.0 {
             Ok(())

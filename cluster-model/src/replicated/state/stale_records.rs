@@ -59,6 +59,9 @@ pub(crate) struct SnapshotSearch {
     /// The hardware of that replica's points.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) hardware: Vec<(BTreeSet<PassId>, Definition)>,
+    /// See [`super::FoundReplica::Reordered`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_reordered: bool,
     /// Holds the VM unless a definition has a replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) role_doubt: Option<RoleDoubt>,

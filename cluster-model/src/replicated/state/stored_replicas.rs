@@ -43,6 +43,8 @@ pub enum FoundReplica {
         points: BTreeSet<PassId>,
         definition: Box<Definition>,
     },
+    /// The replica's disks have another order than in its record.
+    Reordered,
     /// The VM is no replica any more, although its record says so.
     Deleted,
     /// The definition has no role, and the volume has the role file of an unknown replica.

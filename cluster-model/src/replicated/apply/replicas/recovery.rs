@@ -33,6 +33,7 @@ impl SnapshotSearch {
                     self.hardware.push((points, definition.as_ref().clone()));
                 }
             }
+            FoundReplica::Reordered => self.is_reordered = true,
             FoundReplica::Deleted => self.role_doubt = Some(RoleDoubt::FormerReplica),
             FoundReplica::Unknown => self.role_doubt = Some(RoleDoubt::Unknown),
         }
@@ -117,8 +118,10 @@ impl ClusterState {
         vm: VmId,
     ) -> Result<(), Rejection> {
         let known = self.vm(vm)?;
-        let volume = known.disks.first().map(|it| self.volume_label(it.volume));
-        let volume = volume.unwrap_or_default();
+        let added = known.stale.as_ref().and_then(|it| it.changes.added.first());
+        let added = added.and_then(|it| Some(it.split_once(':')?.0.to_owned()));
+        let former = known.disks.first().map(|it| self.volume_label(it.volume));
+        let volume = added.or(former).unwrap_or_default();
         let detail = text!(ReplicaOutdated, name = known.name, volume);
         self.note_replica(entry, vm, (Severity::Error, "replica.outdated"), detail);
         self.forget_vm(vm);

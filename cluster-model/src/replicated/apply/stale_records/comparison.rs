@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::feature_levels::COMPARED_RECORDS;
-use crate::feature_levels::FILE_RECORDS;
+use crate::feature_levels::{FILE_RECORDS, SAFE_DEFAULTS};
 use crate::ids::Token;
 use crate::ids::VolumeId;
 use crate::replicated::command::Command;
@@ -155,7 +155,17 @@ impl ClusterState {
     /// Compares a VM's disks with its stored definition. A disk that has no file holds no data, and is ignored.
     fn disk_changes(&self, vm: &Vm, volume: VolumeId, listing: &VolumeListing) -> DiskChanges {
         let Some(defined) = listing.definitions.get(&vm.uuid()) else {
-            return DiskChanges::default();
+            // Nobody may correct a replica's disks, so one whose files have all left must not keep its record.
+            let disks = vm.disks.iter().filter(|it| it.made && it.volume == volume);
+            let has_left = self.level >= SAFE_DEFAULTS
+                && vm.is_replica()
+                && !disks.clone().any(|it| is_listed(it, volume, listing));
+            let removed = disks.filter(|_| has_left);
+            let label = self.volume_label(volume);
+            return DiskChanges {
+                added: BTreeSet::new(),
+                removed: removed.map(|it| format!("{label}:{}", it.path)).collect(),
+            };
         };
         let volume_of = |disk: &DefinedDisk| {
             let mut volumes = self.volumes.values();

@@ -103,7 +103,11 @@ impl ClusterState {
             && let Some(search) = stale.search.take()
         {
             let has_same_disks = stale.changes.is_empty();
-            if !has_same_disks && search.replica.as_ref().is_some_and(|it| !it.is_primary()) {
+            let is_replica = match &search.replica {
+                Some(stored) => !stored.is_primary(),
+                None => self.level >= SAFE_DEFAULTS && self.vm(id)?.is_replica(),
+            };
+            if is_replica && (!has_same_disks || search.is_reordered) {
                 return self.forget_outdated_replica(entry, id);
             }
             self.recover_replica(id, &search)?;

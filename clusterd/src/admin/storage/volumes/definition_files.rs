@@ -328,12 +328,16 @@ impl Stored {
                 None => disk.path.clear(),
             }
         }
+        let snapshots = self.snapshots.iter().filter(|_| self.superseded.is_none());
         VmDefinition {
             name: self.name.clone(),
             spec: Some(spec),
             problem: problems.into_iter().next().unwrap_or_default(),
             deleted: self.superseded == Some(Superseded::Deleted),
             cdroms,
+            detached_files: snapshots
+                .flat_map(SnapshotHistory::detached_files)
+                .collect(),
         }
     }
 }
@@ -341,7 +345,7 @@ impl Stored {
 /// The definitions that belong on a volume.
 pub fn wanted(state: &ClusterState, volume: &Volume) -> Definitions {
     let is_there = |vm: &&Vm| {
-        vm.reserved_disks()
+        vm.held_disks()
             .any(|disk| disk.made && disk.volume == volume.id)
     };
     let vms = state.vms.records().filter(is_there);
