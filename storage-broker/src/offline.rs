@@ -57,7 +57,7 @@ pub(crate) fn failed(
 }
 
 /// Opens a labeled LUN for reading, and runs `work` on it.
-async fn with_lun<T: Send + 'static>(
+pub(crate) async fn with_lun<T: Send + 'static>(
     url: &LunUrl,
     work: impl FnOnce(Lun, Identity) -> Result<T, LunError> + Send + 'static,
 ) -> Result<T, VolumeError> {
@@ -188,18 +188,6 @@ async fn offer(url: &str, servers: LunServers) -> Result<(Relay, relay::Relay), 
     let address = format!("{}:{}", Ipv4Addr::LOCALHOST, offer.port);
     let relay = relay::Relay::parse(&address, &offer.certificate, &hex::encode(ticket));
     Ok((listener, relay.map_err(|error| failed(&error))?))
-}
-
-/// Lists the files of a LUN by its own tables. Of two files with one name, the newer comes later.
-pub(crate) async fn scan_lun(url: &LunUrl) -> Result<Vec<proto::broker::ListedDisk>, VolumeError> {
-    let mut files = with_lun(url, |lun, _| lun.scan()).await?.files;
-    files.sort_by_key(|file| (file.attributes.token, file.id.uuid));
-    let listed = files.into_iter().map(|file| proto::broker::ListedDisk {
-        size_bytes: file.attributes.size_bytes,
-        token: u32::try_from(file.attributes.token).unwrap_or(u32::MAX),
-        path: file.attributes.name,
-    });
-    Ok(listed.collect())
 }
 
 /// Verifies every record of a LUN, given its path or address, and lists its files.

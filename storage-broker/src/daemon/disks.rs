@@ -152,6 +152,27 @@ pub(super) async fn list(
     })
 }
 
+/// Lists the files of a LUN by its own tables. Of two files with one name, the newer comes later.
+pub(super) async fn scan_lun(
+    request: wire::ListDisksRequest,
+) -> Result<wire::ListDisksReply, Status> {
+    let storage_disk::volume::VolumeAddress::Lun(url) = volume(request.volume)?.url.address()
+    else {
+        return Err(Status::invalid_argument("the volume is not a LUN"));
+    };
+    let scan = crate::offline::with_lun(&url, |lun, _| lun.scan()).await;
+    let mut files = scan.map_err(to_status)?.files;
+    files.sort_by_key(|file| (file.attributes.token, file.id.uuid));
+    let disks = files.into_iter().map(|file| wire::ListedDisk {
+        size_bytes: file.attributes.size_bytes,
+        token: u32::try_from(file.attributes.token).unwrap_or(u32::MAX),
+        path: file.attributes.name,
+    });
+    Ok(wire::ListDisksReply {
+        disks: disks.collect(),
+    })
+}
+
 pub(super) async fn stat(
     store: &Store,
     request: wire::StatDisksRequest,

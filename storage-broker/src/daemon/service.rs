@@ -148,11 +148,8 @@ impl Broker for BrokerService {
         &self,
         request: Request<wire::ListDisksRequest>,
     ) -> Result<Response<wire::ListDisksReply>, Status> {
-        let VolumeAddress::Lun(url) = volume(request.into_inner().volume)?.url.address() else {
-            return Err(Status::invalid_argument("the volume is not a LUN"));
-        };
-        let disks = crate::offline::scan_lun(&url).await.map_err(to_status)?;
-        Ok(Response::new(wire::ListDisksReply { disks }))
+        let reply = disks::scan_lun(request.into_inner());
+        reply.await.map(Response::new)
     }
 
     async fn keep_backups(
