@@ -131,7 +131,7 @@ impl Run {
             return Ok(true);
         };
         let error = error.downcast::<CommandError>()?;
-        let has_mismatch = self.sites[site].replica()?["mismatch_at_ms"].as_u64() > Some(0);
+        let has_mismatch = self.sites[site].replica()?["mismatch_at"].is_string();
         ensure!(has_mismatch, error);
         client.note("it found a mismatch");
         Ok(false)

@@ -43,7 +43,7 @@ impl Point {
 
     /// Whether the retention explains why this point is not among the `listed` ones.
     fn has_expired(&self, listed: &[Value]) -> bool {
-        let is_later = |it: &&Value| it["at_ms"].as_u64() >= self.entry["at_ms"].as_u64();
+        let is_later = |it: &&Value| text(it, "at") >= text(&self.entry, "at");
         let mut later = listed.iter().filter(is_later);
         match text(&self.entry, "kind") {
             "latest" => later.any(is_received),
@@ -93,14 +93,16 @@ impl Run {
         self.tick()?;
         let (sender, receiver) = (&self.sites[self.primary], &self.sites[self.replica()]);
         let now_s = (host_util::clock::realtime_ns() / 1_000_000_000) as i64;
-        let after_ms = (now_s + sender.cluster.clock_shift_s - TICK_S / 2) * 1_000;
-        let is_new = |at_ms: &Value| at_ms.as_i64() >= Some(after_ms);
+        let after_s = now_s + sender.cluster.clock_shift_s - TICK_S / 2;
+        // Times in RFC 3339 sort as text.
+        let after = proto::instant::utc(after_s as u64 * 1_000);
+        let is_new = |at: &Value| at.as_str() >= Some(after.as_str());
         self.client().eventually(|| {
             let sent = sender.replica()?;
-            ensure!(is_new(&sent["newest_point_at_ms"]), "no new point: {sent}");
+            ensure!(is_new(&sent["newest_point_at"]), "no new point: {sent}");
             let received = receiver.replica()?;
             let mut points = items(&received, "points").iter();
-            let point = points.rfind(|it| is_received(it) && is_new(&it["at_ms"]));
+            let point = points.rfind(|it| is_received(it) && is_new(&it["at"]));
             let point = point.with_context(|| format!("no new point: {received}"))?;
             Ok(text(point, "name").to_owned())
         })

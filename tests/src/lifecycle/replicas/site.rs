@@ -271,7 +271,7 @@ impl Site {
         };
         self.client().eventually(|| {
             let (view, replica) = (self.view(VM)?, self.replica()?);
-            let (points, newest) = (items(&replica, "points"), &replica["newest_point_at_ms"]);
+            let (points, newest) = (items(&replica, "points"), text(&replica, "newest_point_at"));
             let listed: BTreeSet<&str> = points.iter().map(|it| text(it, "name")).collect();
             for disk in items(&view, "disks") {
                 let file = StoredFile {
@@ -283,9 +283,11 @@ impl Site {
                 let parsed: Value = serde_json::from_str(&stored)?;
                 // Older builds store no role.
                 let record = &parsed["role"]["replicated"]["record"];
+                let stored_at = proto::instant::utc(record["point_at_ms"].as_u64().unwrap_or(0));
                 ensure!(
                     disks(&parsed) == disks(&view)
-                        && (record.is_null() || record["point_at_ms"] == *newest)
+                        && (record.is_null()
+                            || newest.starts_with(stored_at.trim_end_matches('Z')))
                         && (named == listed || (is_merging && named.is_superset(&listed))),
                     "{file} lacks the present disks and role, or the points {listed:?}: {stored}"
                 );
