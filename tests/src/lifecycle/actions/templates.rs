@@ -252,6 +252,8 @@ impl World {
             .run(&format!("image move {template} --volume {target}"))?;
         self.check_leaks()?;
         self.delete_vm(&vm)?;
+        // A linked disk needs its image even in the trash.
+        self.empty_trash()?;
 
         let file = self.image_path(&template)?;
         self.set_trash_retention("3d")?;

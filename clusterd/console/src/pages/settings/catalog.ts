@@ -22,7 +22,7 @@ export const SETTINGS: Record<Name, Setting> = {
   downtime_max_ms: { group: "Migration", title: "Downtime target", hint: "The guest is paused once the rest can be copied within this time.", unit: "ms" },
   hot_guest: { group: "Migration", title: "Convergence policy", hint: "For guests that write memory faster than it is copied.", options: ["slow", "leave", "stop", "post-copy"] },
   migration_transport: { group: "Migration", title: "Transport", hint: "How memory is transferred.", options: ["tcp", "compression", "multichannel", "rdma"] },
-  migration_channels: { group: "Migration", title: "Connections", hint: "For each migration." },
+  migration_channels: { group: "Migration", title: "Connections", hint: "For each migration.", zero: "Automatic" },
   migration_bandwidth_mib_s: { group: "Migration", title: "Bandwidth limit", hint: "For all migrations that leave a node.", unit: "MiB/s", zero: "Unlimited" },
   migration_networks: { group: "Migration", title: "Subnets", hint: "Comma-separated subnets for migration traffic.", zero: "As configured on each node" },
   migrations_out_max: { group: "Migration", title: "Outgoing migrations", hint: "Concurrent migrations from one node.", zero: "Automatic" },
