@@ -66,6 +66,11 @@ impl Run {
         let started: Vec<State> = point.states.iter().map(State::started).collect();
         site.wait_for_guest(vm, &started)?;
         site.client().run(&format!("vm stop {vm} --force"))?;
+        if vm == VM {
+            // After a recovery, the export would wait for the other site.
+            self.release()?;
+            self.heal();
+        }
         let opened = site.open(vm, &started, point.may_be_damaged);
         self.comparisons += 1;
         opened.with_context(|| format!("the {verb} of {name}"))
@@ -110,8 +115,6 @@ impl Run {
         // A failover withdraws the consent, which the next one needs.
         let consent = format!("replica set {VM} --allow-stop");
         self.client().run(&consent)?;
-        self.release()?;
-        self.heal();
 
         let site = &mut self.sites[former];
         let is_kept = |it: &&Value| {
