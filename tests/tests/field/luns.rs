@@ -339,6 +339,7 @@ async fn an_outdated_copy_does_not_replace_a_lun() -> anyhow::Result<()> {
     let set = format!("volume set san --url {}", copy.url());
     cluster.refuses(&set, "missing or incomplete").await?;
     cluster.does("vm export db --run true").await?;
+    cluster.does("cluster set trash_retention_s=3d").await?;
     cluster.does("-y vm delete db").await?;
     cluster.refuses(&set, "--abandon-missing-files").await?;
     // No VM can have started on the copy.

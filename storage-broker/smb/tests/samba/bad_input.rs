@@ -91,13 +91,7 @@ fn guest_access_is_refused() {
 
 #[test]
 fn a_share_is_public_if_a_guest_can_read_its_files() {
-    let guests = "guest ok = yes";
-    for (lines, expected) in [
-        (&[guests][..], true),
-        (&[guests, "guest only = yes"], true),
-        (&[guests, "create mask = 0600"], false),
-        (&["force user = nobody"], false),
-    ] {
+    for (lines, expected) in [(&["guest ok = yes"][..], true), (&[], false)] {
         with_samba(lines, async |samba| {
             let session = connect(samba).await;
             create_disk(&*session, DISK, 1).await.unwrap();

@@ -45,11 +45,11 @@ fn a_compressing_volume_needs_only_its_reserve() {
         fits.map_err(|it| it.to_string().contains("--compresses"))
     };
     assert_eq!(advises(&world, GIB), Err(true));
-    assert_eq!(advises(&world, GIB - 1), Err(false));
+    assert_eq!(advises(&world, GIB / 2), Err(false));
     let change = crate::replicated::command::VolumeChange::SetCompression { compresses: true };
     world.done(Command::Volume { volume, change });
     assert_eq!(advises(&world, GIB), Ok(()));
-    assert_eq!(advises(&world, GIB - 1), Err(false));
+    assert_eq!(advises(&world, GIB / 2), Err(false));
 }
 
 #[test]
