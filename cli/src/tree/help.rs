@@ -39,7 +39,7 @@ const HEADINGS: [(&str, &str); 11] = [
     ("High availability", "failover priority on-reboot on-crash on-lease-loss isolation-response isolation-delay"),
     ("Migration tuning", "downtime-max-ms convergence migration-transport transport channels"),
     ("Notes and protection", "notes notes-file protected"),
-    ("Moving to another cluster", "new-name map-volume map-network"),
+    ("Moving to another cluster", "new-name map-volume map-network without-backups"),
 ];
 
 /// Lets a derived parser apply the layout, with `#[command(lay_out_help())]`.

@@ -24,8 +24,8 @@ pub struct Args {
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "takes_over")]
     standalone: Option<PathBuf>,
     /// Declare that a battery or capacitors protect the write cache under the --standalone directory.
-    #[arg(long, requires = "standalone")]
-    protected_cache: bool,
+    #[arg(long, requires = "standalone", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protected_cache: Option<bool>,
     /// Declare a node lost after 2.8 s instead of 4 s. Use only on networks without stalls.
     #[arg(long)]
     fast: bool,
@@ -106,7 +106,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             name: "local".into(),
             url: format!("dir:{}", directory.display()),
             nodes: vec![reply.node.clone()],
-            protected_cache: args.protected_cache,
+            protected_cache: args.protected_cache == Some(true),
             ..VolumeAddRequest::default()
         };
         if let Err(error) = connection.api.volume_add(request).await {

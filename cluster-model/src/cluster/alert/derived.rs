@@ -52,7 +52,7 @@ fn of_mismatches(state: &ClusterState) -> impl Iterator<Item = ActiveAlert> {
     state.replicated().filter_map(|(vm, replica)| {
         let (name, cluster) = (&vm.name, state.remotes.label(&replica.target.cluster));
         let next = if replica.verification.mismatch?.is_repaired {
-            format!("a newer point has repaired that; check the storage, and run: clusterctl replica verify {name}")
+            format!("a newer point has repaired that; check the storage; then verify it again: clusterctl replica verify {name}")
         } else {
             "the next point repairs that".to_owned()
         };
