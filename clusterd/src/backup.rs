@@ -5,15 +5,19 @@
 //! with the recovery key.
 
 pub mod on_volume;
+mod storage_layout;
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use cluster_model::{ClusterState, Settings};
 use host_util::atomic_file;
+use host_util::lock::MutexExt;
 
+use self::storage_layout::StorageLayout;
 use crate::clock::Clock;
 use crate::log::Log;
 use crate::raft::{self, DecodeError};
@@ -210,20 +214,50 @@ pub fn read(path: &Path) -> Result<ClusterState, BackupError> {
     })
 }
 
+/// Writes the backups that need no request.
+struct Schedule {
+    backups: Backups,
+    /// The name and the layout of the newest backup, so that it is read only once.
+    newest: Option<(String, StorageLayout)>,
+}
+
+impl Schedule {
+    /// Writes a backup if the interval has passed, or if the storage has changed since the newest one.
+    fn run(&mut self, state: &ClusterState, now_ms: u64) -> Result<Option<Listed>, BackupError> {
+        let (all, settings) = (self.backups.list()?, &state.settings);
+        let newest = all.iter().rfind(|one| one.at_ms <= now_ms);
+        let is_due = due(&all, now_ms, settings)
+            || settings.backup_every_h > 0 && newest.is_some_and(|it| self.is_outdated(it, state));
+        let kept = settings.backups_kept as usize;
+        is_due
+            .then(|| self.backups.write(state, now_ms, kept))
+            .transpose()
+    }
+
+    /// A damaged backup counts as outdated.
+    fn is_outdated(&mut self, newest: &Listed, state: &ClusterState) -> bool {
+        let known = self.newest.take().filter(|(name, _)| *name == newest.name);
+        self.newest = known.or_else(|| {
+            let saved = read(&self.backups.folder.join(&newest.name)).ok()?;
+            Some((newest.name.clone(), StorageLayout::of(&saved)))
+        });
+        let saved = self.newest.as_ref();
+        saved.is_none_or(|(_, saved)| StorageLayout::of(state).outdates(saved))
+    }
+}
+
 /// Writes a backup whenever one is due.
 pub async fn keep(backups: Backups, log: Log, clock: Clock) {
+    let newest = None;
+    let schedule = Arc::new(Mutex::new(Schedule { backups, newest }));
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (state, now_ms) = (log.state(), clock.wall_ms());
         if state.cluster.is_none() {
             continue;
         }
-        let backups = backups.clone();
-        let written = host_util::spawn_blocking(move || {
-            let due = due(&backups.list()?, now_ms, &state.settings);
-            let kept = state.settings.backups_kept as usize;
-            due.then(|| backups.write(&state, now_ms, kept)).transpose()
-        });
+        let schedule = schedule.clone();
+        let written = host_util::spawn_blocking(move || schedule.locked().run(&state, now_ms));
         match written.await {
             Ok(Ok(Some(written))) => tracing::info!(name = written.name, "wrote a cluster backup"),
             Ok(Err(error)) => tracing::warn!(%error, "cannot write a cluster backup"),
@@ -255,6 +289,25 @@ mod tests {
             ..settings
         };
         assert!(!due(&[], 30 * hour, &never));
+    }
+
+    #[test]
+    fn a_shared_volume_is_backed_up_before_the_interval_has_passed() {
+        use cluster_model::remote::Share;
+
+        let folder = tempfile::tempdir().unwrap();
+        let (backups, newest) = (Backups::of(folder.path()), None);
+        let mut schedule = Schedule { backups, newest };
+        let mut state = ClusterState::default();
+        assert!(schedule.run(&state, 1).unwrap().is_some());
+        assert!(schedule.run(&state, 2).unwrap().is_none());
+        let share = Share::Lent(["west".into()].into());
+        state
+            .remotes
+            .shares
+            .insert(cluster_model::VolumeId(1), share);
+        assert!(schedule.run(&state, 3).unwrap().is_some());
+        assert!(schedule.run(&state, 4).unwrap().is_none());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use cluster_model::cluster::alert;
 use cluster_model::{ClusterState, Volume};
 
-use super::{Backups, Listed, POLL_INTERVAL, SUFFIX, due, spare, written_at};
+use super::{Backups, Listed, POLL_INTERVAL, SUFFIX, newest_at_ms, spare, written_at};
 use crate::clock::Clock;
 use crate::host::broker::{Broker, BrokerError};
 use crate::log::Log;
@@ -56,7 +56,7 @@ pub async fn put(
     Ok(Some(volume.name.to_string()))
 }
 
-/// Copies this node's newest backup when one is due. Only the leader does this, so the volume has one writer.
+/// Copies this node's newest backup unless the volume has a later one. Only the leader does this, so the volume has one writer.
 pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
     // The start of the current series of failures.
     let mut failing: Option<Instant> = None;
@@ -70,17 +70,15 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
         };
         let step = async {
             let there = ask(&broker, &state, volume, None, Vec::new()).await?;
-            if !due(&there, now_ms, &state.settings) {
-                return Ok(None);
-            }
+            let copied_at_ms = newest_at_ms(&there, now_ms);
             let mut own = backups.list().unwrap_or_default().into_iter();
-            let Some(newest) = own.rfind(|one| one.at_ms <= now_ms) else {
-                return Ok(None);
-            };
-            let known = there.iter().any(|one| one.name == newest.name);
-            let file = (!known).then(|| backups.folder.join(&newest.name));
-            match file {
-                Some(file) => put(&broker, &state, &file, now_ms).await,
+            let newest = own.rfind(|one| one.at_ms <= now_ms);
+            match newest
+                .filter(|it| state.settings.backup_every_h > 0 && Some(it.at_ms) > copied_at_ms)
+            {
+                Some(newest) => {
+                    put(&broker, &state, &backups.folder.join(newest.name), now_ms).await
+                }
                 None => Ok(None),
             }
         };
