@@ -12,6 +12,7 @@
 //! | `yaml` | YAML and JSON parsing with limits |
 //! | [`client`] | Connections, credentials, errors and exit codes |
 //! | `text_file` | Text files that users supply |
+//! | `output_file` | Protects existing files from a command's output |
 //! | `user_data` | Reads files of cloud-init user data |
 //! | `prompt` | Reads answers and secrets from the terminal |
 //! | `password` | Reads passwords from files and prompts |
@@ -55,6 +56,7 @@ mod logins;
 mod manual;
 mod operations;
 pub mod output;
+mod output_file;
 mod password;
 mod port_security;
 pub mod private_file;

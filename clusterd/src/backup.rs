@@ -97,7 +97,7 @@ impl Backups {
             path: path.clone(),
             why,
         })?;
-        atomic_file::write(&path, &content, atomic_file::DEFAULT).map_err(failed(&path))?;
+        atomic_file::write(&path, &content, atomic_file::PRIVATE).map_err(failed(&path))?;
         for old in spare(self.list()?, now_ms, kept) {
             let path = self.folder.join(&old.name);
             std::fs::remove_file(&path).map_err(failed(&path))?;

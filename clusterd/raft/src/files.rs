@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -111,7 +111,8 @@ impl Files for OsFiles {
     }
 
     fn make_dir(&self, path: &Path) -> io::Result<()> {
-        std::fs::create_dir(path)
+        // The log holds guests' cloud-init data.
+        std::fs::DirBuilder::new().mode(0o700).create(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

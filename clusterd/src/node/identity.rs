@@ -1,6 +1,8 @@
 //! Stores this node's identity next to its Raft log, and identifies the host's current boot.
 
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -72,7 +74,20 @@ fn claim_folder_with(data_dir: &Path, mut pause: impl FnMut()) -> Result<std::fs
         }
         pause();
     }
+    protect_state(data_dir).map_err(in_dir)?;
     Ok(lock)
+}
+
+/// Closes the copies of the cluster state to other users, because they hold guests' cloud-init data.
+fn protect_state(data_dir: &Path) -> io::Result<()> {
+    for entry in data_dir.read_dir()? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name == "raft" || name == "backups" || name.as_encoded_bytes().starts_with(b"former-") {
+            std::fs::set_permissions(entry.path(), Permissions::from_mode(0o700))?;
+        }
+    }
+    Ok(())
 }
 
 fn identity_path(data_dir: &Path) -> PathBuf {
@@ -180,6 +195,21 @@ mod tests {
         drop(claim_folder(folder.path()).unwrap());
         std::fs::write(downloads.join("partial"), "the daemon's").unwrap();
         claim_folder(folder.path()).unwrap();
+    }
+
+    #[test]
+    fn the_state_of_an_upgraded_node_is_closed_to_other_users() {
+        let folder = tempfile::tempdir().unwrap();
+        let copies = ["raft", "backups", "former-1"].map(|it| folder.path().join(it));
+        std::fs::write(folder.path().join("lock"), "").unwrap();
+        for copy in &copies {
+            std::fs::create_dir(copy).unwrap();
+            std::fs::set_permissions(copy, Permissions::from_mode(0o755)).unwrap();
+        }
+        claim_folder(folder.path()).unwrap();
+        for copy in copies {
+            assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        }
     }
 
     #[test]

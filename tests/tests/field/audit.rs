@@ -59,7 +59,13 @@ async fn changes_refusals_and_downloads_are_audited() -> anyhow::Result<()> {
 
     let file = cluster.local.plan.folder.join("lab.backup");
     let download = format!("cluster backup create --to {}", file.display());
-    ctl(&ann, &download).await?.ended(0)?;
+    std::fs::write(&file, "a backup key")?;
+    ctl(&ann, &download).await?.ended(1)?;
+    ensure!(std::fs::read(&file)? == b"a backup key");
+    std::fs::remove_file(&file)?;
+    for _ in 0..2 {
+        ctl(&ann, &download).await?.ended(0)?;
+    }
     for method in ["BackupCreate", "BackupRead"] {
         record(&cluster, "--person ann --kind access", method).await?;
     }

@@ -53,6 +53,9 @@ pub enum Command {
 pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Create { to } => {
+            if let Some(path) = &to {
+                crate::output_file::check_replaceable(path, "a cluster backup", b"BATONSN")?;
+            }
             let mut connection = c.connect().await?;
             let written = connection.api.backup_create(BackupCreateRequest {}).await?;
             let written = written.into_inner();

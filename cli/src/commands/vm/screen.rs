@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use tokio::net::TcpListener;
 use super::export::{TunnelTarget, forward};
 use crate::Context;
 use crate::client::{Api, CliError};
-use crate::output;
+use crate::{output, output_file};
 
 /// The ports of the VNC displays :0 to :99.
 const PORTS: std::ops::Range<u16> = 5900..6000;
@@ -98,12 +97,7 @@ pub(super) async fn screenshot(
     file: Option<PathBuf>,
 ) -> Result<ExitCode, CliError> {
     let file = file.unwrap_or_else(|| format!("{}.png", name.trim_start_matches("vm/")).into());
-    if holds_other_data(&file) {
-        return Err(CliError::Local(format!(
-            "cannot write {}: the file exists, and is not a PNG image; choose another name",
-            file.display()
-        )));
-    }
+    output_file::check_replaceable(&file, "a PNG image", b"\x89PNG")?;
     let picture = picture(c.connect().await?.api, name).await?;
     picture
         .write(&file)
@@ -113,20 +107,6 @@ pub(super) async fn screenshot(
         &json!({ "file": file, "width": width, "height": height }),
         format!("✔ {}, {width} × {height}", file.display()),
     )
-}
-
-/// Whether writing to the path would destroy anything but an earlier screenshot.
-fn holds_other_data(path: &Path) -> bool {
-    const PNG: [u8; 4] = *b"\x89PNG";
-    let Ok(about) = path.metadata() else {
-        return false;
-    };
-    if !about.is_file() || about.len() == 0 {
-        return about.file_type().is_block_device();
-    }
-    let mut start = [0; PNG.len()];
-    let read = std::fs::File::open(path).and_then(|file| file.read_exact_at(&mut start, 0));
-    read.is_err() || start != PNG
 }
 
 async fn picture(api: Api, name: &str) -> Result<Framebuffer, CliError> {

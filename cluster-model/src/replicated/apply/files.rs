@@ -186,6 +186,9 @@ impl ClusterState {
             None => (entry.recorded_actor(), Default::default()),
         };
         let backing = (self.leftovers.get(&key)).and_then(|known| known.backing.clone());
+        let unchanged = (self.leftovers.get(&key))
+            .filter(|known| !keep && known.size_bytes == size_bytes && token <= known.token);
+        let renewed = unchanged.and_then(|it| Some((it.since, self.renewed_record(entry, it)?)));
         // The next owner must claim the file with a higher token than it ever had.
         self.token_last = self.token_last.max(token);
         let mut left = Leftover {
@@ -202,8 +205,11 @@ impl ClusterState {
             tags,
             backing,
         };
-        // A snapshot's file is useless without its record, and a file that awaits deletion may be gone.
-        if !goes && !path.ends_with(".snap") && split_map_path(path).is_none() {
+        if let Some((since, record)) = renewed {
+            (left.since, left.token) = (since, token.max(since));
+            left.move_to_trash(Some(record));
+        } else if !goes && !path.ends_with(".snap") && split_map_path(path).is_none() {
+            // A snapshot's file is useless without its record, and a file that awaits deletion may be gone.
             left.move_to_trash(self.trash_record(entry, TrashOrigin::DeletedFile));
         }
         let is_trashed = left.trash.is_some();
@@ -358,7 +364,16 @@ impl ClusterState {
                 actual = known.size_bytes,
                 requested = disk.size_bytes
             )),
-            Some(known) => Ok(known),
+            Some(known) => match self.trashed_snapshot_of(known) {
+                Some(snapshot) => bad(text!(
+                    FileHasTrashedSnapshots,
+                    path = disk.path,
+                    vm = known.of,
+                    volume = self.volume_label(snapshot.volume),
+                    snapshot = snapshot.path
+                )),
+                None => Ok(known),
+            },
             None => bad(text!(FileNotKept, path = disk.path, volume = disk.volume)),
         }
     }

@@ -65,6 +65,7 @@ impl ClusterState {
         };
         if network.is_none() {
             self.revoke_network(name);
+            self.disconnect_trashed_nics(name);
         }
         self.note(
             entry,

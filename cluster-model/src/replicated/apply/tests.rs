@@ -504,6 +504,9 @@ fn backup_volume_must_exist() {
     ));
     let name = world.state.volumes[&volume].name.to_string();
     world.done(to(&name));
+    let refused = world.refused(Command::RemoveVolume { volume });
+    assert!(refused.to_string().contains("backup_volume"), "{refused}");
+    world.state.level = 5;
     world.done(Command::RemoveVolume { volume });
     assert_eq!(world.state.settings, Settings::default());
     let event = world.state.events.back().expect("an event");

@@ -12,7 +12,7 @@ use super::specs::bad;
 use super::vms::Disposal;
 use super::{Applied, Entry};
 use crate::feature_levels::{SAFE_DEFAULTS, TEAM_ISOLATION};
-use crate::ids::{LogIndex, VmId, VolumeId};
+use crate::ids::{LogIndex, Name, VmId, VolumeId};
 use crate::replicated::command::TrashCommand;
 use crate::replicated::event::{Object, Severity, counted};
 use crate::replicated::reply::Outcome;
@@ -20,7 +20,7 @@ use crate::replicated::settings::DEFAULT_RETENTION_S;
 use crate::replicated::state::fencing::Unfenced;
 use crate::replicated::state::trash::TRASH_FILES_MAX;
 use crate::replicated::state::{
-    ClusterState, FenceClass, Leftover, OwnershipCause, TrashOrigin, Trashed, Vm,
+    ClusterState, FenceClass, Leftover, NicSpec, OwnershipCause, TrashOrigin, Trashed, Vm,
 };
 use crate::text::text;
 
@@ -95,6 +95,41 @@ impl ClusterState {
         for trashed in self.leftovers.values_mut().flat_map(|it| &mut it.trash) {
             trashed.promised_s = settings.trash_retention_s;
         }
+    }
+
+    /// Disconnects deleted VMs from a removed network. After a restore, its name would mean a bare bridge, or a new network.
+    pub(super) fn disconnect_trashed_nics(&mut self, network: &Name) {
+        if self.level < SAFE_DEFAULTS {
+            return;
+        }
+        let is_on_it = |nic: &NicSpec| nic.bridge == network.as_str();
+        let files = self.leftovers.values_mut();
+        for record in files.flat_map(|it| it.trash.iter_mut().chain(&mut it.retained)) {
+            if let TrashOrigin::DeletedVm { definition, .. } = &mut record.origin
+                && definition.spec.nics.iter().any(is_on_it)
+            {
+                let spec = &mut Arc::make_mut(definition).spec;
+                for nic in spec.nics.iter_mut().filter(|it| is_on_it(it)) {
+                    nic.link_down = true;
+                }
+                // The built-in VMM cannot disconnect a NIC.
+                if spec.boot.pc().is_none() {
+                    spec.nics.retain(|it| !it.link_down);
+                }
+            }
+        }
+    }
+
+    /// Returns the record with which a kept disk of a deleted VM goes to the trash, so that the VM can still be restored.
+    pub(super) fn renewed_record(&self, entry: &Entry<'_>, file: &Leftover) -> Option<Trashed> {
+        let retained = file.retained.as_deref()?;
+        let is_vm = matches!(retained.origin, TrashOrigin::DeletedVm { .. });
+        (self.level >= SAFE_DEFAULTS && file.keep && is_vm).then(|| Trashed {
+            age_s: 0,
+            aged_at: entry.index,
+            promised_s: self.settings.trash_retention_s,
+            ..retained.clone()
+        })
     }
 
     pub(super) fn trashed(&self, volume: VolumeId, path: &str) -> Option<&Trashed> {

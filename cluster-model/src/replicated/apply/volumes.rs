@@ -2,14 +2,14 @@
 
 use super::migrations::is_ticket;
 use super::{Applied, Entry, name_taken};
-use crate::feature_levels::FILE_RECORDS;
-use crate::ids::{NodeId, VolumeId};
+use crate::feature_levels::{FILE_RECORDS, SAFE_DEFAULTS};
+use crate::ids::{Name, NodeId, VolumeId};
 use crate::replicated::event::AlertKind;
 use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::reply::Outcome;
 use crate::replicated::settings::SETTLE_MS_MAX;
-use crate::replicated::state::{ClusterState, Liveness, Redirect, Volume};
+use crate::replicated::state::{Backing, ClusterState, Liveness, Redirect, Volume};
 use crate::text::text;
 
 /// The longest address or identity of a volume, bytes.
@@ -244,6 +244,9 @@ impl ClusterState {
                 text!(KeptFileNeedsImage, path = file.path, volume = name),
             );
         }
+        if self.level >= SAFE_DEFAULTS {
+            self.check_no_dependants(volume, &name)?;
+        }
         self.forget_images_on(volume);
         self.volumes.remove(&volume);
         self.luns.remove(&volume);
@@ -266,6 +269,27 @@ impl ClusterState {
             None,
         );
         Ok(Outcome::Nothing)
+    }
+
+    /// Refuses a removal that would end scheduled backups, or let the image of a disk in the trash be deleted.
+    fn check_no_dependants(&self, id: VolumeId, volume: &Name) -> Result<(), Rejection> {
+        if self.settings.backup_volume == volume.as_str() {
+            return super::specs::bad(text!(FieldVolume), text!(VolumeHasClusterBackups, volume));
+        }
+        let mut schedules = self.operations.schedules.iter();
+        if let Some((schedule, _)) = schedules.find(|(_, it)| it.spec.volume == id) {
+            let problem = text!(VolumeHasSchedule, volume, schedule);
+            return super::specs::bad(text!(FieldVolume), problem);
+        }
+        for (file, _) in self.trash_on(id).filter(|_| !self.is_unreachable(id)) {
+            if let Some(Backing { image, .. }) = file.backing.as_deref()
+                && (self.images.get(image)).is_some_and(|it| !it.is_retired(image))
+            {
+                let problem = text!(TrashedFileNeedsImage, path = file.path, volume, image);
+                return super::specs::bad(text!(FieldVolume), problem);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -84,6 +84,14 @@ messages! {
     ImageOutOfReach(name, vm, node, volume)
         "{vm} needs image {name}, and can run on {node}, which does not reach {volume}; choose another volume"
     FileWasImage(path, volume) "{path} is a deleted image; to restore it: clusterctl volume retain {volume} {path}"
+    FileHasTrashedSnapshots(path, vm, volume, snapshot)
+        "{path} has snapshots in the trash, which another VM's writes would destroy; to restore them with {vm}: clusterctl volume trash restore --vm {vm}; to give them up: clusterctl volume trash empty {volume} {snapshot}"
+    TrashedFileNeedsImage(path, volume, image)
+        "the deleted disk {path} needs image {image}, which nothing would protect any more; wait until it expires, or purge it: clusterctl volume trash empty {volume} {path}"
+    VolumeHasClusterBackups(volume)
+        "the cluster's backups are copied to {volume}; choose another volume for them, or none: clusterctl cluster set backup_volume="
+    VolumeHasSchedule(volume, schedule)
+        "the backup schedule {schedule} writes to {volume}; give it another volume, or remove it: clusterctl backup schedule remove {schedule}"
     KeptFileNeedsImage(path, volume)
         "the kept file {path} is incomplete without its image; attach it to a VM and run `clusterctl vm unlink`, or delete it: clusterctl volume delete-file {volume} {path}"
     NodeUsesVolume(node, name, vm)

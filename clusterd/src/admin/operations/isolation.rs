@@ -38,7 +38,7 @@ pub(in crate::admin) fn isolate(
     let removed: Vec<String> = spec.tags.extract_if(.., is_other).collect();
     if !removed.is_empty() {
         warnings.push(format!(
-            "{name} lacks the original's tags, so that it stays out of their schedules and rules; to add them: clusterctl vm set {name} --add-tag {}",
+            "{name} lacks the original's tags, so that it stays out of their schedules and rules; an administrator can add them: clusterctl vm set {name} --add-tag {}",
             removed.join(" --add-tag ")
         ));
     }

@@ -138,16 +138,26 @@ impl OperationsService {
         {
             spec.tags = vm.spec.tags.iter().map(Name::to_string).collect();
         }
-        // A VM with the original's name may have replaced it under a new identity.
+        // A VM with the original's name may have replaced it under a new identity, unless it is another team's.
+        let is_ours = |tag: &Name| spec.tags.iter().any(|it| it == tag.as_str());
         let successor = Name::new(&manifest.vm)
             .ok()
-            .and_then(|it| state.vm_named(&it));
+            .and_then(|it| state.vm_named(&it))
+            .filter(|vm| {
+                let mut tags = vm.spec.tags.iter();
+                tags.clone().any(is_ours) || !tags.any(|tag| state.is_team_tag(tag))
+            });
         if !connect && (holder.is_some() || successor.is_some()) {
             let original = current_vm(state, manifest).or(successor);
             options.copy_of = original
                 .filter(|_| state.level >= cluster_model::replicated::level::SAFE_DEFAULTS)
                 .map(|vm| vm.id);
             warnings.extend(isolate(state, name, &mut spec));
+            if options.copy_of.is_some() && !state.operations.schedules.is_empty() {
+                warnings.push(format!(
+                    "as a disconnected copy, {name} is backed up only by schedules that name it"
+                ));
+            }
         }
         warnings.extend(teams::confine_copy(state, principal.who(), &mut spec));
         Ok((spec, warnings))

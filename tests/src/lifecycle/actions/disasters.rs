@@ -104,6 +104,8 @@ impl World {
         let client = &self.cluster.client;
         let view = client.query(&format!("vm show {name}"))?;
         client.run(&format!("vm delete {name} --keep-disks"))?;
+        // Its snapshots in the trash would keep the disks from being attached.
+        self.empty_trash()?;
         for volume in &self.model.vms[name].volumes {
             client.eventually(|| {
                 let files = client.list(&format!("volume files {volume}"))?;

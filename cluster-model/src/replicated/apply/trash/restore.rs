@@ -92,8 +92,8 @@ impl ClusterState {
         let mut records = Vec::new();
         for disk in definition.disks.iter().filter(|disk| disk.made) {
             let key = Leftover::key(disk.volume, &disk.path);
-            let record = self.leftovers.get_mut(&key).and_then(|it| it.trash.take());
-            records.push((key, record));
+            let file = self.leftovers.get_mut(&key);
+            records.extend(file.map(|it| (key, it.trash.take(), it.retained.take())));
         }
         let created = if self.vms.contains_key(&deleted) {
             (self.replace_disks(entry, (deleted, None), (&spec, &disks)))
@@ -120,8 +120,9 @@ impl ClusterState {
             self.note(entry, severity, objects, "trash.restored", detail, None);
         } else {
             // A rejected command must change nothing.
-            for (key, record) in records {
-                self.leftovers.entry(key).and_modify(|it| it.trash = record);
+            for (key, trash, retained) in records {
+                let file = self.leftovers.entry(key);
+                file.and_modify(|it| (it.trash, it.retained) = (trash, retained));
             }
         }
         created

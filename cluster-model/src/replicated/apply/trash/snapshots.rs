@@ -72,6 +72,23 @@ impl ClusterState {
         Some((snapshots, are_intact))
     }
 
+    /// Returns a file of the snapshots in the trash that would be lost if another VM wrote to this disk.
+    pub(in crate::replicated::apply) fn trashed_snapshot_of(
+        &self,
+        disk: &Leftover,
+    ) -> Option<&Leftover> {
+        let record = disk.deletion()?;
+        let TrashOrigin::DeletedVm { definition, .. } = &record.origin else {
+            return None;
+        };
+        let (snapshots, are_intact) = self.trashed_snapshots(record.deletion, definition)?;
+        let first = snapshots.files().next().filter(|_| are_intact)?;
+        let file = self
+            .leftovers
+            .get(&Leftover::key(first.volume, &first.path));
+        file.filter(|it| it.is_trashed_snapshot())
+    }
+
     /// Gives a VM that has just got its disks back their snapshots.
     pub(super) fn restore_snapshots(
         &mut self,

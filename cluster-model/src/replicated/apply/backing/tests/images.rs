@@ -329,3 +329,14 @@ fn only_an_identical_upload_repairs_an_image() {
     assert_eq!((base(&world).token, world.state.images.len()), (token, 1));
     assert!(!has_alert(&world));
 }
+
+#[test]
+fn a_volume_stays_while_its_trash_needs_an_image() {
+    let mut world = world();
+    world.settings(|it| it.trash_retention_s = 1_000);
+    let (volume, library) = (world.volume(), add_library(&mut world));
+    import(&mut world, library);
+    let (vm, keep_disks) = (half_filled(&mut world), false);
+    world.done(Command::DeleteVm { vm, keep_disks });
+    assert_refused(&mut world, Command::RemoveVolume { volume }, "trash empty");
+}

@@ -202,3 +202,14 @@ fn only_administrators_purge_and_only_the_inspector_expires() {
     assert!(expire.is_report_from(&scene.world.state, NodeId(1)));
     assert!(!expire.is_report_from(&scene.world.state, NodeId(2)));
 }
+
+#[test]
+fn the_volume_of_a_schedule_cannot_be_removed() {
+    let mut scene = new_scene();
+    let volume = scene.add_volume("backups");
+    let mut spec = nightly(volume);
+    spec.tags.insert(name("prod"));
+    define(&mut scene, &spec);
+    let refused = scene.world.refused(Command::RemoveVolume { volume });
+    assert!(refused.to_string().contains("nightly"), "{refused}");
+}

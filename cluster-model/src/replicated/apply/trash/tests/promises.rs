@@ -142,16 +142,20 @@ fn the_snapshots_of_kept_disks_go_to_the_trash() {
 }
 
 #[test]
-fn snapshots_do_not_return_to_a_disk_that_another_vm_has_had() {
+fn another_vm_gets_a_disk_only_after_its_snapshots_are_purged() {
     let mut world = with_trash(FenceClass::GidToken);
     let vm = with_snapshot(&mut world);
+    let snapshot = world.vm(vm).snapshots[0].files[0].path.clone();
     let deletion = delete(&mut world, vm);
     world.done(restore_file(&world, "b.raw"));
     let existing = DiskSpec {
         source: DiskSource::Existing,
         ..disk("b")
     };
-    let (vm, keep_disks) = (made(&mut world, creation("other", vec![existing])), true);
+    let other = creation("other", vec![existing]);
+    assert_refused(&mut world, other.clone(), &snapshot);
+    world.done(empty(&world, Some(&snapshot)));
+    let (vm, keep_disks) = (made(&mut world, other), true);
     world.done(Command::DeleteVm { vm, keep_disks });
     let vm = made(&mut world, restore(deletion, "db"));
     assert!(world.vm(vm).snapshots.is_empty());
@@ -209,4 +213,53 @@ fn an_absent_vm_is_forgotten_with_its_last_rule() {
     delete(&mut world, vm);
     set_rule(&mut world, "near", None);
     assert!(world.state.scheduling.absent_members.is_empty());
+}
+
+#[test]
+fn a_kept_disk_that_is_deleted_later_returns_with_its_vm() {
+    let mut world = with_trash(FenceClass::GidToken);
+    let (vm, keep_disks) = (with_snapshot(&mut world), true);
+    let (disk, token) = (world.vm(vm).disks[0].clone(), world.token(vm));
+    world.done(Command::DeleteVm { vm, keep_disks });
+    let deletion = world.state.applied;
+    world.done(Command::LeaveFile {
+        volume: disk.volume,
+        path: disk.path.clone(),
+        size_bytes: disk.size_bytes,
+        token,
+        keep: false,
+    });
+    assert!(trash(&world).contains(&disk.path.as_str()));
+    let vm = made(&mut world, restore(deletion, "db"));
+    assert_eq!(world.vm(vm).snapshots.len(), 1);
+}
+
+#[test]
+fn a_vm_whose_network_was_removed_returns_disconnected() {
+    let mut world = with_trash(FenceClass::GidToken);
+    let set = |network| Command::SetNetwork {
+        name: name("prod"),
+        network,
+    };
+    world.done(set(Some(crate::testing::network(Some(20)))));
+    let nic = |bridge: &str, number: u8| crate::replicated::state::NicSpec {
+        bridge: bridge.into(),
+        mac: format!("52:54:00:00:00:0{number}"),
+        ..Default::default()
+    };
+    let create = Command::CreateVm {
+        name: name("db"),
+        spec: crate::VmSpec {
+            nics: vec![nic("prod", 1), nic("br1", 2)],
+            ..pc(|_| {})
+        },
+        disks: vec![disk("db")],
+        desired: Desired::Stopped,
+    };
+    let vm = made(&mut world, create);
+    let deletion = delete(&mut world, vm);
+    world.done(set(None));
+    let vm = made(&mut world, restore(deletion, "db"));
+    let nics = &world.vm(vm).spec.nics;
+    assert_eq!([nics[0].link_down, nics[1].link_down], [true, false]);
 }
