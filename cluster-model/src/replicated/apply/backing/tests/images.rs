@@ -126,6 +126,8 @@ fn deleted_image_is_no_disk_after_a_recovery() {
     } = base(&world);
     world.done(image(ImageChange::Retire));
     world.recover();
+    let listing = VolumeListing::default();
+    world.done(world.state.compare_volume(volume, &listing));
     let attach = Command::CreateVm {
         name: name("web"),
         spec: pc(|_| {}),
