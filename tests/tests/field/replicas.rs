@@ -320,6 +320,8 @@ async fn a_restored_receiver_finds_its_points_and_fails_over_alone() -> anyhow::
             let definitions = std::fs::read_dir(west.local.nfs_root().join(".baton-vms"))?;
             let mut texts = definitions
                 .flatten()
+                // A temporary file has not replaced the definition yet.
+                .filter(|it| it.path().extension().is_some_and(|it| it == "json"))
                 .filter_map(|it| std::fs::read_to_string(it.path()).ok());
             Ok(texts
                 .any(|text| names.iter().all(|name| text.contains(name)))
