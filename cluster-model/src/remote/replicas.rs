@@ -53,7 +53,7 @@ pub enum ReplicaResponse {
     Complete {
         is_point: bool,
     },
-    Slice(SlicePlan),
+    Slice(Box<SlicePlan>),
     /// The disks cannot be compared before another pass.
     NeedsPass,
     /// The result of a slice is recorded, or no longer matters.

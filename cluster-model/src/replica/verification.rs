@@ -116,13 +116,13 @@ pub(super) fn plan(
     };
     let node = state.replica_node(vm).and_then(|it| state.nodes.get(&it));
     let node = node.ok_or_else(|| busy(&text!(NoOnlineNodeReachesDisks, name = vm.name)))?;
-    Ok(ReplicaResponse::Slice(SlicePlan {
+    Ok(ReplicaResponse::Slice(Box::new(SlicePlan {
         address: node.address.clone(),
         since: state.applied,
         base,
         verification,
         sources: offer.offer.sources(vm),
-    }))
+    })))
 }
 
 /// Returns the command that records a slice's result, unless that is outdated.

@@ -74,7 +74,7 @@ async fn verify(worker: &Worker) -> Result<(), ReplicaError> {
     let offer = offer.map_err(|why| ReplicaError::Waits(why.in_words(&state)))?;
     let request = ReplicaRequest::Slice(Box::new(offer));
     let plan = match pass::ask(worker, &state, request).await? {
-        ReplicaResponse::Slice(plan) => plan,
+        ReplicaResponse::Slice(plan) => *plan,
         ReplicaResponse::NeedsPass => return worker.perform(&state, vm, Duty::Track).await,
         _ => return Err(ReplicaError::Invalid("it has no plan for the slice")),
     };

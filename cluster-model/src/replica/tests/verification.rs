@@ -18,7 +18,7 @@ impl Sites {
         let offer = sender::announcement(&world.state, &vm, (PassId(0), bases), world.now_ms);
         let request = ReplicaRequest::Slice(Box::new(offer.unwrap()));
         let plan = match self.serve(1 - at, &request) {
-            Response::Replica(ReplicaResponse::Slice(plan)) => plan,
+            Response::Replica(ReplicaResponse::Slice(plan)) => *plan,
             Response::Replica(ReplicaResponse::NeedsPass) => return None,
             other => panic!("no slice: {other:?}"),
         };
