@@ -55,15 +55,17 @@ impl Run {
         (site, self.pick(&moments))
     }
 
-    /// A backup of any age. A primary's has its present disks, or lacks the VM; otherwise it needs its disks attached by hand.
+    /// A backup of any age, except those whose record an administrator would have to correct or delete first.
     fn any_backup(&mut self, site: usize) -> anyhow::Result<SavedState> {
         let (files, mut backups) = (
             self.sites[site].disk_files()?,
             self.sites[site].backups.clone(),
         );
-        if site == self.primary {
-            backups.retain(|it| it.disk_files.is_empty() || it.disk_files == files);
-        }
+        let is_replica = site != self.primary;
+        backups.retain(|it| {
+            let is_dropped = is_replica && (it.is_of_replica || it.shares_volume_with(&files));
+            it.disk_files.is_empty() || it.disk_files == files || is_dropped
+        });
         if self.one_in(2) {
             backups.drain(..backups.len().saturating_sub(RECENT_STATES));
         }
@@ -98,9 +100,12 @@ impl Run {
 
     /// Restores a backup in which the first site ran the VM without a replica, after the other site has taken over.
     pub fn restore_original(&mut self) -> anyhow::Result<()> {
+        self.catch_up()?;
         let first = &self.sites[self.first];
+        let files = first.disk_files()?;
+        let backup = first.backups[1].clone();
         // With other disks, the VM could not start anyway.
-        if first.backups[1].disk_files != first.disk_files()? && self.one_in(2) {
+        if !backup.shares_volume_with(&files) || (backup.disk_files != files && self.one_in(2)) {
             self.delete_replica()?;
         }
         if self.primary == self.first {

@@ -36,6 +36,18 @@ pub struct SavedState {
     pub file: String,
     /// The result of [`Site::disk_files`] at that time.
     pub disk_files: Vec<String>,
+    pub is_of_replica: bool,
+}
+
+impl SavedState {
+    /// Whether a restore finds the VM's present definition: on a volume that both lists of disks use.
+    pub fn shares_volume_with(&self, files: &[String]) -> bool {
+        let is_used = |own: &String| {
+            let volume = own.split(':').next();
+            files.iter().any(|it| it.split(':').next() == volume)
+        };
+        self.disk_files.iter().any(is_used)
+    }
 }
 
 /// Pairs the sites, and lets each use the other's volumes.
@@ -122,8 +134,13 @@ impl Site {
         let file = format!("state-{:08x}", rand::random::<u32>());
         let create = format!("cluster backup create --to {file}");
         self.client().run(&create)?;
-        let disk_files = self.disk_files()?;
-        self.backups.push(SavedState { file, disk_files });
+        let view = self.find_vm()?.unwrap_or_default();
+        let state = SavedState {
+            file,
+            disk_files: self.disk_files()?,
+            is_of_replica: view["replica_of"].is_string(),
+        };
+        self.backups.push(state);
         Ok(())
     }
 
