@@ -97,6 +97,7 @@ export const ROUTES = {
   ReplicaSet: ["POST","/v1/replicas/set","admin",false],
   ReplicaSwitch: ["POST","/v1/replicas/switch","operator",false],
   ReplicaTest: ["POST","/v1/replicas/test","operator",false],
+  ReplicaVerify: ["POST","/v1/replicas/verify","operator",false],
   RuleList: ["GET","/v1/rules","viewer",true],
   RuleDelete: ["DELETE","/v1/rules/{rule}","operator",false],
   RuleGet: ["GET","/v1/rules/{rule}","viewer",true],

@@ -1315,7 +1315,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Ends the replication in this cluster. A primary stays; a replica and its points are deleted. */
+        /** Ends the replication in this cluster. The VM stays, with its points as snapshots; a replica's NICs are disconnected. */
         post: operations["ReplicaDelete"];
         delete?: never;
         options?: never;
@@ -1385,6 +1385,23 @@ export interface paths {
         put?: never;
         /** Clones a point of each replica as VM-test, with disconnected NICs and the tag `replica-test`. */
         post: operations["ReplicaTest"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/replicas/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Starts to compare all disks of primaries and replicas at once, in either cluster. ReplicaList shows the result. */
+        post: operations["ReplicaVerify"];
         delete?: never;
         options?: never;
         head?: never;
@@ -4733,6 +4750,8 @@ export interface components {
             };
             /** @description Copy the disks that are not on a shared volume. */
             with_storage?: boolean;
+            /** @description Move a VM that has a backup schedule even if no schedule of the destination covers it. Replicas ignore this. */
+            without_backups?: boolean;
         };
         /** @description The plan for one VM. */
         RemoteMove: {
@@ -4741,6 +4760,8 @@ export interface components {
              * @description The size of the disks that are copied.
              */
             copied_bytes: number;
+            /** @description Whether it has a backup schedule here, and none is known on the remote. It then needs `without_backups`. */
+            ends_backups: boolean;
             /** @description What becomes of each volume, network and image. */
             mappings: string[];
             /** Format: int64 */
@@ -4796,9 +4817,13 @@ export interface components {
         ReplicaPlanned: {
             /** @description A test's clone, and the operation that creates it. */
             clone: string;
+            /** @description The points that a lower retention deletes. */
+            dropped_points: string[];
             /** @description What becomes of each volume, network and image. */
             mappings: string[];
             operation: string;
+            /** @description What a deletion does with the VM: kept or deleted. */
+            outcome: string;
             /** @description The point that a test or failover uses, and its age. */
             point: components["schemas"]["ReplicaPoint"] | null;
             /** Format: int64 */
@@ -4815,14 +4840,18 @@ export interface components {
         ReplicaPoint: {
             /**
              * Format: date-time
-             * @description The time of its data.
+             * @description The time of its data. For an unreplicated or unverified point, that of the last point that both clusters had.
              */
             at: string | null;
+            /** @description The size of each of its disks, in order. */
+            disk_bytes: number[];
             /** @description latest, retained, unreplicated (a former primary's disks) or unverified (found after a restore). */
             kind: string;
             name: string;
             /** @description Whether the guest agent froze the file systems. Unset if no freeze was attempted. */
             quiesced: boolean | null;
+            /** @description Whether it may differ from the primary of its time, because of a later mismatch or a new address of its volume. */
+            suspect: boolean;
         };
         /** @description Chooses a point. Empty: each VM's newest. */
         ReplicaPointChoiceInput: {
@@ -4867,6 +4896,8 @@ export interface components {
             every_s: number | null;
             /** @description Have the guest agent freeze the file systems for each point. */
             quiesce: boolean | null;
+            /** @description The time within which all disks are compared with the replica: 30 s to 90 days. Default: one week. */
+            verify_every_s: number | null;
         };
         /** @description The primary's settings. An unset field keeps its value. */
         ReplicaSendingInput: {
@@ -4878,6 +4909,8 @@ export interface components {
             every_s?: number | null;
             /** @description Have the guest agent freeze the file systems for each point. */
             quiesce?: boolean | null;
+            /** @description The time within which all disks are compared with the replica: 30 s to 90 days. Default: one week. */
+            verify_every_s?: number | null;
         };
         /** @description A replicated VM. */
         ReplicaView: {
@@ -4888,6 +4921,11 @@ export interface components {
              * @description The progress of a copy, in thousandths.
              */
             done_permille: number;
+            /**
+             * Format: date-time
+             * @description When a difference was found; 0 if none was, or if a later verification has found none.
+             */
+            mismatch_at: string | null;
             /** @description The age of that point. */
             newest_point_age_s: number | null;
             /**
@@ -4901,12 +4939,21 @@ export interface components {
             problem: string;
             /** @description The other cluster. */
             remote: string;
+            /** @description Whether no point has arrived since that difference. */
+            repairing: boolean;
             retention: components["schemas"]["ReplicaRetention"] | null;
             /** @description primary or replica. */
             role: string;
             sending: components["schemas"]["ReplicaSending"] | null;
             /** @description current, overdue, copying, switching or stalled. */
             state: string;
+            /**
+             * Format: date-time
+             * @description When all disks were last compared with the remote's; 0 if never.
+             */
+            verified_at: string | null;
+            /** @description Whether a requested verification is in progress. */
+            verifying: boolean;
             vm: string;
         };
         /** @description A backup stays if any rule keeps it, and the newest one always stays. Periods are in UTC. */
@@ -5311,7 +5358,7 @@ export interface components {
             memory_reserve_mib: number | null;
             /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
             migration_bandwidth_mib_s: number | null;
-            /** @description The number of connections per migration. Allowed values: 1 to 16. */
+            /** @description The number of connections per migration. Allowed values: 0 to 16. 0: automatic. */
             migration_channels: number | null;
             /** @description The subnets that carry migration traffic. Allowed values: up to 16 comma-separated subnets, such as `10.0.1.0/24,fd00:1::/64`, or empty. Empty: as configured on each node. */
             migration_networks: string | null;
@@ -5329,7 +5376,7 @@ export interface components {
             settle_ms_min: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max: number | null;
-            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 1 to 31536000. */
             trash_retention_s: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies: string | null;
@@ -5398,7 +5445,7 @@ export interface components {
             memory_reserve_mib?: number | null;
             /** @description The bandwidth limit, in MiB/s, shared by all migrations that leave a node. Allowed values: 0 or more. 0: unlimited. */
             migration_bandwidth_mib_s?: number | null;
-            /** @description The number of connections per migration. Allowed values: 1 to 16. */
+            /** @description The number of connections per migration. Allowed values: 0 to 16. 0: automatic. */
             migration_channels?: number | null;
             /** @description The subnets that carry migration traffic. Allowed values: up to 16 comma-separated subnets, such as `10.0.1.0/24,fd00:1::/64`, or empty. Empty: as configured on each node. */
             migration_networks?: string | null;
@@ -5416,7 +5463,7 @@ export interface components {
             settle_ms_min?: number | null;
             /** @description The number of VMs that start at once on a node. Allowed values: 0 to 1000. 0: unlimited. */
             starts_max?: number | null;
-            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 0 to 31536000. */
+            /** @description How long deleted disks and backups stay in the trash, from which they can be restored. Allowed values: 1 to 31536000. */
             trash_retention_s?: number | null;
             /** @description The reverse proxies whose `X-Forwarded-For` header identifies the client. Allowed values: up to 32 comma-separated addresses or subnets, such as `10.0.0.5,10.0.1.0/24`, or empty. Empty: none. */
             trusted_proxies?: string | null;
@@ -5533,8 +5580,12 @@ export interface components {
             name: string;
             /** @description Whether the guest agent froze the file systems. Unset if no freeze was attempted or recorded, as for a stopped VM. */
             quiesced: boolean | null;
+            /** @description Whether a revert instead gives the VM exactly the snapshot's disks and sizes, as for a replica's recovery point. */
+            restores_disks: boolean;
             /** @description The schedule that took it, and that deletes it when it expires. */
             schedule: string;
+            /** @description Whether it is a replica's recovery point, or was one, that may be damaged. */
+            suspect: boolean;
             /** @description False while it is pending. */
             taken: boolean;
             /** @description Created for one backup or clone. */
@@ -5806,6 +5857,8 @@ export interface components {
             cdroms: string[];
             /** @description Whether the VM had been deleted, and its disks were in the trash. */
             deleted: boolean;
+            /** @description The files of former disks, which return with the snapshots that include them. */
+            detached_files: string[];
             name: string;
             /** @description Why the VM cannot be created from it, and what to do. Empty if it can. */
             problem: string;
@@ -8742,6 +8795,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Drain even if the cluster would lose its quorum without the nodes. */
+                    allow_quorum_loss?: boolean;
                     /**
                      * Format: int64
                      * @description The time after which the drain stops waiting for migrations. 0: never.
@@ -8790,6 +8845,8 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Drain even if the cluster would lose its quorum without the node. */
+                    allow_quorum_loss?: boolean;
                     dry_run?: boolean;
                     mapping?: components["schemas"]["RemoteMappingInput"] | null;
                     remote?: string;
@@ -9529,6 +9586,7 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    dry_run?: boolean;
                     /** @description Allow a lower `keep` that permanently deletes recovery points. */
                     prune?: boolean;
                     retention?: components["schemas"]["ReplicaRetentionInput"] | null;
@@ -9611,6 +9669,40 @@ export interface operations {
                     start?: boolean;
                     /** @description The clones' volume. Empty: that of each disk. */
                     volume?: string;
+                };
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplicaPlan"];
+                };
+            };
+            503: components["responses"]["Error"];
+            "4XX": components["responses"]["Error"];
+        };
+    };
+    ReplicaVerify: {
+        parameters: {
+            query?: {
+                /** @description Why the change is made, for events and the audit log. */
+                reason?: components["parameters"]["reason"];
+            };
+            header?: {
+                /** @description A repeated request with the same key returns the first result. At most 128 bytes. */
+                "Idempotency-Key"?: components["parameters"]["Idempotency-Key"];
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": {
+                    selection?: components["schemas"]["ReplicaSelectionInput"] | null;
                 };
             };
         };
@@ -12596,8 +12688,12 @@ export interface operations {
         requestBody?: {
             content: {
                 "application/json": {
+                    /** @description Accept a new address that lacks images, retained files or files in the trash. */
+                    abandon_missing_files?: boolean;
                     /** @description Attach the volume to all nodes, including future ones. */
                     all_nodes?: boolean;
+                    /** @description Whether the storage compresses or deduplicates data, so that a copy is not refused for the size of its source. It cannot be combined with other changes. Needs format level 6. */
+                    compresses?: boolean | null;
                     /** @description New credentials for an SMB share or RBD pool. Its VMs may keep running. */
                     credentials?: components["schemas"]["StorageCredentialsInput"] | null;
                     /** @description Record that no node serves the volume. */

@@ -68,7 +68,8 @@ export function DrainDialog({ node }: { node: string }) {
     : { "with-storage": with_storage, deadline: values.deadline, "on-deadline": shutdown_at_deadline && "shutdown" };
   const command = clusterctl("drain", [node], { ...options, "allow-quorum-loss": allow_quorum_loss });
   // The plan for a remote does not tell whether the quorum needs the node.
-  const mayNeedVote = plan.data && (!("node" in plan.data) || plan.data.power_off !== (plan.data.storage?.problem ?? ""));
+  const mayNeedVote =
+    plan.data && (!("node" in plan.data) || plan.data.power_off !== (plan.data.storage?.problem ?? ""));
   const submit = async () => {
     await drain(false);
     navigate(href("nodes", node));
@@ -97,7 +98,10 @@ export function DrainDialog({ node }: { node: string }) {
       </Loaded>
       {remote && <CheckField label={WITHOUT_BACKUPS} {...field("without_backups")} />}
       {mayNeedVote && (
-        <CheckField label="Drain even if the cluster loses its quorum without this node" {...field("allow_quorum_loss")} />
+        <CheckField
+          label="Drain even if the cluster loses its quorum without this node"
+          {...field("allow_quorum_loss")}
+        />
       )}
       <Advanced>
         {remote ? (

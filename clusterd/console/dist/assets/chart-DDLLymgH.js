@@ -1,2 +1,0 @@
-const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-BVBhL3bS.js","assets/index-7dOxHih3.js","assets/index-Le9euc5t.css","assets/plot-CnsZ1jie.css"])))=>i.map(i=>d[i]);
-import{L as e,R as t}from"./index-7dOxHih3.js";var n=t(()=>e(()=>import(`./plot-BVBhL3bS.js`),__vite__mapDeps([0,1,2,3])));export{n as t};

@@ -1,1 +1,0 @@
-export{t as CreateDialog}from"./dialog-D4S5lT5u.js";
