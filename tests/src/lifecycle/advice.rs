@@ -13,8 +13,9 @@ use super::model::Pending;
 use super::refusals::Remedy;
 use super::world::{SHARED_VOLUME, World};
 
-/// Alerts about the test's host, which no command ends.
-const HOST_ALERTS: [&str; 5] = [
+/// Alerts about the test's host and its choice of volumes, which no command ends.
+const HOST_ALERTS: [&str; 6] = [
+    "backup-same-volume",
     "volume-ignores-flushes",
     "disk-full",
     "failover-capacity",

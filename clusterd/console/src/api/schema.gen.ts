@@ -10172,6 +10172,7 @@ export interface operations {
     SettingsSet: {
         parameters: {
             query?: {
+                prune?: boolean;
                 /** @description Why the change is made, for events and the audit log. */
                 reason?: components["parameters"]["reason"];
             };

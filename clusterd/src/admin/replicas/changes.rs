@@ -71,13 +71,14 @@ fn describe_deletion(state: &ClusterState, vm: &Vm, plan: &mut ReplicaPlanned) {
             "deleted",
             "it has no recovery point, so its incomplete disks are deleted".to_owned(),
         ),
-        count if state.level < SAFE_DEFAULTS => (
-            "deleted",
-            format!(
-                "this permanently deletes {}, which may be the only copy; to keep the VM, first run: clusterctl cluster upgrade finalize",
+        count if state.level < SAFE_DEFAULTS => {
+            plan.problem = format!(
+                "deleting {} now would destroy {}, which may be the only copy; first run: clusterctl cluster upgrade finalize",
+                vm.name,
                 cluster_model::counted(count, "recovery point")
-            ),
-        ),
+            );
+            return;
+        }
         _ => ("kept", String::new()),
     };
     outcome.clone_into(&mut plan.outcome);

@@ -66,7 +66,7 @@ pub fn routes() -> Vec<Route> {
         get("/v1/cluster/upgrade", "UpgradeStatus"),
         post("/v1/cluster/upgrade/finalize", "UpgradeFinalize"),
         get("/v1/settings", "SettingsGet").returns("settings"),
-        patch("/v1/settings", "SettingsSet").body("settings").returns("settings"),
+        patch("/v1/settings", "SettingsSet").body("settings").takes("prune").returns("settings"),
 
         get("/v1/nodes", "NodeList"),
         get("/v1/nodes/{node}", "NodeList").replies(Found("nodes")).named("NodeGet", "Returns a node."),
