@@ -187,9 +187,10 @@ impl World {
     /// because of a recovery.
     fn release_hold(&self, view: &Value) -> anyhow::Result<()> {
         let (client, name, held) = (&self.cluster.client, text(view, "name"), text(view, "held"));
-        if self.is_disturbed && held.contains("fence class none") {
-            client.run(&format!("vm start {name}"))?;
-        } else if self.is_disturbed && self.setup.has_recoveries && held.contains(UNKNOWN_TOKEN) {
+        // A node that is still lost will return, so it must not be confirmed off.
+        let is_unfenced = held.contains("fence class none") && held.contains("--accept-disks");
+        let is_recovered = self.setup.has_recoveries && held.contains(UNKNOWN_TOKEN);
+        if self.is_disturbed && (is_unfenced || is_recovered) {
             Administrator::default().follow(client, held, name, Choice::KeepVm)?;
         }
         Ok(())
