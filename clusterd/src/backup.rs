@@ -86,6 +86,9 @@ impl Backups {
         now_ms: u64,
         kept: usize,
     ) -> Result<Listed, BackupError> {
+        // A request and the schedule would otherwise sweep each other's unfinished file away.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _alone = WRITING.locked();
         std::fs::create_dir_all(&self.folder).map_err(failed(&self.folder))?;
         let cluster = state.cluster.as_ref();
         let cluster = cluster.map_or("cluster", |cluster| cluster.name.as_str());
@@ -308,6 +311,22 @@ mod tests {
             .insert(cluster_model::VolumeId(1), share);
         assert!(schedule.run(&state, 3).unwrap().is_some());
         assert!(schedule.run(&state, 4).unwrap().is_none());
+    }
+
+    #[test]
+    fn simultaneous_backups_both_succeed() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = Backups::of(folder.path());
+        std::thread::scope(|scope| {
+            for times in [0..20, 20..40] {
+                scope.spawn(|| {
+                    for now_ms in times {
+                        backups.write(&ClusterState::default(), now_ms, 40).unwrap();
+                    }
+                });
+            }
+        });
+        assert_eq!(backups.list().unwrap().len(), 40);
     }
 
     #[test]
