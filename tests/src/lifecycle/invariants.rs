@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use host_util::lock::MutexExt;
 
 use super::cluster::NFS_VOLUME;
-use super::world::World;
+use super::world::{SHARED_VOLUME, World};
 use crate::invariants::recoverable::Watch;
 use crate::invariants::{Request, privacy};
 
@@ -48,7 +48,8 @@ impl World {
         let leaks = privacy::plant_and_search(client, NFS_VOLUME);
         let losses = runtime.block_on(async {
             let mut watch = Watch::start(&socket).await?;
-            watch.repeat_carelessly(client, NFS_VOLUME).await?;
+            // The NFS volume may be lent to the other cluster, and then refuses chosen file names.
+            watch.repeat_carelessly(client, SHARED_VOLUME).await?;
             watch.verdict()
         });
         crate::invariants::all([leaks, losses])
