@@ -16,10 +16,10 @@ use crate::replicated::state::{
     SnapshotKind, Vm,
 };
 
-/// What the files say about one snapshot of a definition.
+/// The state of a stored snapshot, judged by its files.
 enum Condition {
     Usable(Box<Snapshot>),
-    /// It is deleted, and older snapshots need none of its files.
+    /// The snapshot is deleted, and older snapshots need none of its files.
     Merged,
     Lost,
 }

@@ -130,7 +130,7 @@ pub fn demands(state: &ClusterState, command: &Command) -> Vec<Demand> {
 pub struct FailoverDemands {
     /// The failover cannot finish without this.
     pub least: Vec<Demand>,
-    /// It needs this if no two points have changed the same block.
+    /// The failover needs this if no two points have changed the same block.
     pub most: Vec<Demand>,
 }
 

@@ -62,11 +62,11 @@ pub struct PeerPrimary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClaimBasis {
-    /// It is the primary in this term.
+    /// The other cluster is the primary in this term.
     Term { replica: ReplicaId, term: u64 },
-    /// It has deleted the replica, and runs its copy.
+    /// The other cluster has deleted the replica, and runs its copy.
     RunningCopy,
-    /// It has a copy, and its release does not say more.
+    /// The other cluster has a copy, and its release does not report the role.
     Copy,
 }
 

@@ -13,7 +13,7 @@ pub struct VolumeRisks {
     pub ignores_flushes: bool,
     /// It is a share that an earlier release added, and its server offers no encryption.
     pub lacks_encryption: bool,
-    /// It is a share whose files a client without an account can read.
+    /// The volume is a share whose files a client without an account can read.
     pub is_public: bool,
 }
 

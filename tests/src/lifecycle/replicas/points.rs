@@ -21,7 +21,7 @@ const DURING_PASS: &str = "replica.after_write";
 pub struct Point {
     /// Its first entry in the output of `replica show`.
     entry: Value,
-    /// It shows one of these moments, which differ only in their hardware.
+    /// The point holds one of these states, which differ only in their hardware.
     pub states: Vec<State>,
     /// Whether the primary's disks were damaged under it. At a replica, only a mark excuses damage.
     pub is_exposed: bool,

@@ -146,7 +146,7 @@ impl Run {
         Ok(())
     }
 
-    /// Ends the replication during a pass, which must leave a VM with the newest point's disks. Then replicates anew.
+    /// Ends the replication during a pass, which must leave a VM with the newest point's disks. Then replicates again.
     pub fn delete_replica(&mut self) -> anyhow::Result<()> {
         self.catch_up()?;
         self.hold_pass()?;

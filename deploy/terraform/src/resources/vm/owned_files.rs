@@ -11,7 +11,7 @@ use super::destroy::{DEVICE_PATH, is_attached};
 use crate::error::{Error, Result};
 use crate::schema::{elements, is_unknown, text};
 
-/// What this run has shown of the stored VMs. Other resources have neither disk blocks nor `on_destroy`.
+/// The stored VMs that this run has seen. Other resources have neither disk blocks nor `on_destroy`.
 #[derive(Default)]
 pub struct OwnedFiles {
     /// The disks that are deleted with each VM, by its ID.
