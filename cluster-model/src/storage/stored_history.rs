@@ -17,7 +17,7 @@ use crate::replicated::event::{Object, Severity, Why};
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::replicas::{PassId, ReplicaId};
 use crate::replicated::state::{
-    ClusterState, Definition, FoundReplica, FoundSnapshots, ListedFiles, SnapshotHistory,
+    Boot, ClusterState, Definition, FoundReplica, FoundSnapshots, ListedFiles, SnapshotHistory,
     SnapshotSearch, StoredReplica, Vm, names_of_lost,
 };
 use crate::text::text;
@@ -229,13 +229,9 @@ impl StoredHistory {
         commands.extend(is_deleted.then(|| report.replica(FoundReplica::Deleted)));
         if let Some(DefinedRole::Replicated { record, hardware }) = &self.role {
             commands.push(report.replica(FoundReplica::Record(record.clone())));
-            let hardware = hardware.iter().map(|(points, it)| FoundReplica::Hardware {
-                points: points.clone(),
-                definition: Box::new(it.clone()),
-            });
-            // The points of a larger definition, which consists mostly of user data, get the VM's.
-            let fitting = hardware.filter(|it| size_of_json(it) <= REPORT_BYTES_MAX);
-            commands.extend(fitting.map(|it| report.replica(it)));
+            for (points, definition) in hardware {
+                commands.extend(report.hardware(points, definition));
+            }
         }
         commands
     }
@@ -260,6 +256,29 @@ impl Report<'_> {
         let (vm, as_of, volume) = (self.vm.id, self.state.applied, self.volume);
         let change = VolumeChange::ReplicaFound { vm, as_of, found };
         Command::Volume { volume, change }
+    }
+
+    /// A large definition travels in two reports.
+    fn hardware(&self, points: &BTreeSet<PassId>, definition: &Definition) -> Vec<Command> {
+        let (mut definition, mut texts) = (Box::new(definition.clone()), None);
+        if size_of_json(&(points, &definition)) > REPORT_BYTES_MAX {
+            texts = Some(FoundReplica::Texts {
+                points: points.clone(),
+                notes: std::mem::take(&mut definition.spec.notes),
+                cloud_init: match &mut definition.spec.boot {
+                    Boot::Disk(pc) => pc.cloud_init.take(),
+                    _ => None,
+                },
+            });
+        }
+        let points = points.clone();
+        let mut parts = vec![FoundReplica::Hardware { points, definition }];
+        parts.extend(texts);
+        if parts.iter().any(|it| size_of_json(it) > REPORT_BYTES_MAX) {
+            let detail = text!(PointDefinitionLost, vm = self.vm.name);
+            return vec![self.warning("vm.snapshots-lost", detail)];
+        }
+        parts.into_iter().map(|it| self.replica(it)).collect()
     }
 
     fn warning(&self, kind: &str, detail: String) -> Command {

@@ -282,6 +282,36 @@ fn points_return_with_hardware_that_is_newer_than_the_backup() {
 }
 
 #[test]
+fn a_point_whose_definition_exceeds_a_report_returns_whole() {
+    let mut sites = Sites::replicating();
+    let backup = sites.worlds[1].state.clone();
+    sites.stop(0);
+    // JSON doubles both texts. They just fit into a report, but not with the disk and its long serial number.
+    let large = crate::VmSpec {
+        notes: "\n".repeat(6 << 10),
+        ..crate::testing::pc(|pc| {
+            pc.cloud_init = Some(crate::CloudInit {
+                user_data: format!("#cloud-config{}", "\n".repeat((17 << 10) / 2)),
+                ..Default::default()
+            });
+        })
+    };
+    sites.define(0, |spec| spec.memory_mib = 128, sites.specs(0));
+    sites.cycle(0);
+    let mut volume = Volume::of(&sites, 1);
+    let Some(DefinedRole::Replicated { hardware, .. }) = &mut volume.history.role else {
+        panic!("no role");
+    };
+    let (_, newest) = hardware.last_mut().unwrap();
+    newest.spec = large.clone();
+    newest.disks[0].serial = Some("x".repeat(1 << 10));
+    volume.restore(&mut sites.worlds[1], &backup);
+    let vm = sites.vm(1);
+    let spec = vm.at_snapshot(vm.newest_point().unwrap()).spec;
+    assert!((spec.notes, spec.boot) == (large.notes, large.boot));
+}
+
+#[test]
 fn a_scan_returns_the_points_of_a_disk_that_the_primary_has_shrunk() {
     let mut sites = Sites::replicating();
     let former = sites.vm(1).disks[0].clone();

@@ -122,6 +122,21 @@ fn a_detached_disk_lasts_as_long_as_its_points() {
 }
 
 #[test]
+fn a_vm_runs_only_where_its_detached_disks_are_reached() {
+    use crate::replicated::rules::placement::may_run;
+
+    let (mut sites, _) = history();
+    sites.fail_over(1, None);
+    let (mut vm, state) = (sites.vm(1).clone(), &sites.worlds[1].state);
+    let node = state.nodes.values().next().unwrap();
+    assert_eq!(may_run(state, &vm, node), Ok(()));
+    for detached in vm.snapshots.iter_mut().flat_map(|it| &mut it.detached) {
+        detached.disk.volume = crate::VolumeId(999);
+    }
+    assert!(may_run(state, &vm, node).is_err());
+}
+
+#[test]
 fn a_recovery_deletes_no_detached_disk() {
     let (mut sites, _) = history();
     let detached: Vec<_> = sites.vm(1).detached_disks().cloned().collect();

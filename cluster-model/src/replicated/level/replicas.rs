@@ -71,6 +71,7 @@ levels! {
     enum FoundReplica {
         Record(stored) = SAFE_DEFAULTS,
         Hardware { points, definition } = SAFE_DEFAULTS,
+        Texts { points, notes, cloud_init } = SAFE_DEFAULTS,
         Reordered = SAFE_DEFAULTS,
         Deleted = SAFE_DEFAULTS,
         Unknown = SAFE_DEFAULTS,

@@ -186,7 +186,8 @@ pub(crate) fn requirements(
                 volume.reaches(node.id) && (!is_down(*id) || state.runs_without(vm, volume))
             })
         };
-        let own = vm.disks.iter().map(|disk| disk.volume);
+        let disks = vm.disks.iter().chain(vm.detached_disks());
+        let own = disks.map(|disk| disk.volume);
         let images = state.filled_from(vm).map(|volume| volume.id);
         let missing = own.chain(images).find(|volume| !is_reached(volume));
         missing.map_or(Ok(()), |volume| {

@@ -43,6 +43,12 @@ pub enum FoundReplica {
         points: BTreeSet<PassId>,
         definition: Box<Definition>,
     },
+    /// The texts that were too long for the report of these points' hardware.
+    Texts {
+        points: BTreeSet<PassId>,
+        notes: String,
+        cloud_init: Option<super::CloudInit>,
+    },
     /// The replica's disks have another order than in its record.
     Reordered,
     /// The VM is no replica any more, although its record says so.

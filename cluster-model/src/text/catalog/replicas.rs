@@ -59,6 +59,8 @@ messages! {
         "{cluster} has taken it over. To make this copy the replica: clusterctl replica set {vm} --allow-stop. To run both: clusterctl vm set {vm} --accept-disks"
     CopyElsewhere(vm, cluster)
         "{cluster} has a copy that may be newer and running. To use this one anyway, revert it to its newest point if it was the replica (clusterctl vm snapshot list {vm}), and run: clusterctl vm set {vm} --accept-disks"
+    PointDefinitionLost(vm)
+        "the definition of some recovery points of {vm} is too large to recover; they keep their disks, and get the other settings of {vm}"
     MayBeReplica(vm)
         "{vm} is held, because it may be the replica of a VM in another cluster. A replica's disks are consistent only at its points, so revert it to its newest one before you start it: clusterctl vm snapshot list {vm}"
     ReplicaNeedsUpgrade(vm)

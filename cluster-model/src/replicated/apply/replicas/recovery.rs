@@ -11,7 +11,7 @@ use crate::replicated::rejection::Rejection;
 use crate::replicated::state::remotes::Origin;
 use crate::replicated::state::replicas::{PointKind, Replica};
 use crate::replicated::state::{
-    ClaimBasis, ClusterState, Desired, FoundReplica, PeerPrimary, RoleDoubt, SnapshotSearch,
+    Boot, ClaimBasis, ClusterState, Desired, FoundReplica, PeerPrimary, RoleDoubt, SnapshotSearch,
     StoredReplica, Vm,
 };
 use crate::text::text;
@@ -31,6 +31,19 @@ impl SnapshotSearch {
                 points.retain(|id| self.hardware.iter().all(|(known, _)| !known.contains(id)));
                 if !points.is_empty() {
                     self.hardware.push((points, definition.as_ref().clone()));
+                }
+            }
+            FoundReplica::Texts {
+                points,
+                notes,
+                cloud_init,
+            } => {
+                let records = self.hardware.iter_mut();
+                for (_, definition) in records.filter(|(known, _)| known.is_subset(points)) {
+                    definition.spec.notes.clone_from(notes);
+                    if let Boot::Disk(pc) = &mut definition.spec.boot {
+                        pc.cloud_init.clone_from(cloud_init);
+                    }
                 }
             }
             FoundReplica::Reordered => self.is_reordered = true,
