@@ -68,6 +68,14 @@ def test_a_missing_backup_volume_is_named_in_the_error(admin: Rest) -> None:
     assert "`from`" in admin.request("GET", "/v1/backups").json()["error"]["message"]
 
 
+def test_fewer_cluster_backups_need_prune(admin: Rest) -> None:
+    kept = admin.get("/v1/settings")["backups_kept"]
+    fewer = {"backups_kept": kept - 1}
+    assert error_of(admin.request("PATCH", "/v1/settings", json=fewer))[1] == "E-CONSENT"
+    assert admin.call("PATCH", "/v1/settings?prune=true", fewer)["backups_kept"] == kept - 1
+    admin.call("PATCH", "/v1/settings", {"backups_kept": kept})
+
+
 def test_a_repeated_key_does_not_undo_a_later_change(admin: Rest) -> None:
     admin.create_vm("replayed")
     first = {"Idempotency-Key": "first-priority", "If-Match": admin.request("GET", "/v1/vms/replayed").headers["ETag"]}

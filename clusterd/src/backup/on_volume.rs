@@ -56,7 +56,13 @@ pub async fn put(
     Ok(Some(volume.name.to_string()))
 }
 
-/// Copies this node's newest backup unless the volume has a later one. Only the leader does this, so the volume has one writer.
+/// The newest of this node's backups, unless the volume has it or a later one.
+fn to_copy<'a>(own: &'a [Listed], there: &[Listed], now_ms: u64) -> Option<&'a Listed> {
+    let newest = own.iter().rfind(|one| one.at_ms <= now_ms);
+    newest.filter(|it| Some(it.at_ms) > newest_at_ms(there, now_ms))
+}
+
+/// Copies each new backup of this node. Only the leader does this, so the volume has one writer.
 pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
     // The start of the current series of failures.
     let mut failing: Option<Instant> = None;
@@ -70,14 +76,10 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
         };
         let step = async {
             let there = ask(&broker, &state, volume, None, Vec::new()).await?;
-            let copied_at_ms = newest_at_ms(&there, now_ms);
-            let mut own = backups.list().unwrap_or_default().into_iter();
-            let newest = own.rfind(|one| one.at_ms <= now_ms);
-            match newest
-                .filter(|it| state.settings.backup_every_h > 0 && Some(it.at_ms) > copied_at_ms)
-            {
+            let own = backups.list().unwrap_or_default();
+            match to_copy(&own, &there, now_ms).filter(|_| state.settings.backup_every_h > 0) {
                 Some(newest) => {
-                    put(&broker, &state, &backups.folder.join(newest.name), now_ms).await
+                    put(&broker, &state, &backups.folder.join(&newest.name), now_ms).await
                 }
                 None => Ok(None),
             }
@@ -104,4 +106,17 @@ pub async fn keep(backups: Backups, log: Log, broker: Broker, clock: Clock) {
             tracing::debug!(%error, "cannot update the backup alert yet");
         }
     }
+}
+
+#[test]
+fn a_newer_backup_is_copied_before_the_interval_has_passed() {
+    let at = |at_ms| Listed {
+        name: String::new(),
+        at_ms,
+        bytes: 0,
+    };
+    let own = [at(1), at(5), at(99)];
+    assert_eq!(to_copy(&own, &[at(1)], 10), Some(&at(5)));
+    assert_eq!(to_copy(&own, &[at(5)], 10), None);
+    assert_eq!(to_copy(&own, &[at(7)], 10), None);
 }

@@ -49,6 +49,17 @@ async fn a_restore_is_isolated_while_its_original_exists() -> anyhow::Result<()>
     cluster.does("vm rename db renamed").await?;
     check(&cluster, &restore, ISOLATED).await?;
     cluster.does("-y vm delete renamed --purge").await?;
+    check(&cluster, &restore, CONNECTED).await?;
+
+    // Only the same team's VM can have replaced the original.
+    cluster.does("team set hr --volume vol-a").await?;
+    cluster
+        .does("vm create db --firmware bios --memory 64 --disk vol-a:1MiB --tag shop --no-start")
+        .await?;
+    check(&cluster, &restore, ISOLATED).await?;
+    cluster
+        .does("vm set db --add-tag hr --remove-tag shop")
+        .await?;
     check(&cluster, &restore, CONNECTED).await
 }
 

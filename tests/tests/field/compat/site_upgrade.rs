@@ -107,6 +107,12 @@ async fn populate(site: &mut MixedSite) -> anyhow::Result<Vec<String>> {
 /// Follows docs/how-to/upgrade.md, with a rollback of the first host.
 async fn upgrade(site: &mut MixedSite, old: &Path, new: &Path) -> anyhow::Result<()> {
     install(site, MixedSite::PEER, new).await?;
+    // Until then, a deletion could not keep the points.
+    let has_point = |view: &proto::admin::ReplicaView| !view.points.is_empty();
+    site.peer.replica_when("g1", "a point", has_point).await?;
+    site.peer
+        .refuses("-y replica delete g1", "upgrade finalize")
+        .await?;
     site.peer.does("-y cluster upgrade finalize").await?;
     install(site, "n2", new).await?;
     // The new monitors take disks and snapshots over from old ones. The old daemon then adopts them.
