@@ -1,9 +1,14 @@
 //! Decrypts the stored secrets for the directory, the OIDC provider and the mail server.
 
+use std::time::Duration;
+
 use cluster_model::replicated::state::Account;
 
 use crate::host::accounts;
 use crate::member::NodeHandle;
+
+/// The pause before each attempt to get a key.
+const FETCH_PAUSES_MS: [u64; 3] = [0, 300, 1_500];
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -22,7 +27,12 @@ pub(crate) async fn open(
         return Ok(String::new());
     };
     let cert_store = &node.shared.cert_store;
-    if cert_store.account_key(secret).is_none() {
+    // The node that has just stored a secret gives its key away only after it has applied the entry too.
+    for pause_ms in FETCH_PAUSES_MS {
+        if cert_store.account_key(secret).is_some() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         accounts::fetch_key(&node.state(), None, (cert_store, node.dialer()), secret).await;
     }
     let bytes = cert_store.open_account(secret).ok_or_else(|| MissingKey {
