@@ -206,7 +206,7 @@ fn permission_of(request: &Request, item: &Item) -> Permission {
             (restores, deletes && (is_snapshot || request.has("file")))
         }
         (Kind::File, _) => (
-            deletes_vm || replaces_disks,
+            deletes_vm || replaces_disks || request.has("forget"),
             // A moved disk lives on in another file.
             request.has_any(&["move", "migrate"]) || deletes_vm && (purges || request.has("file")),
         ),

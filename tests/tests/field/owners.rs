@@ -237,3 +237,19 @@ async fn a_restored_copy_of_a_moved_vm_keeps_its_disk() -> anyhow::Result<()> {
     let outcome = outcome.await;
     pair.finish(outcome)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_is_not_forgotten_with_its_snapshots() -> anyhow::Result<()> {
+    let cluster = TestCluster::start(tests::cluster::Setup::default()).await?;
+    let create = "vm create db --firmware bios --memory 32 --disk vol-a:1MiB --no-start";
+    cluster.does(create).await?;
+    cluster.does("vm prepare db").await?;
+    cluster.does("vm snapshot create db first").await?;
+    cluster
+        .refuses("-y vm forget db", "vm delete db --keep-disks")
+        .await?;
+    cluster.does("-y vm delete db --keep-disks").await?;
+    cluster.does("volume trash restore --vm db").await?;
+    ensure!(cluster.vm("db").await?.snapshots.len() == 1);
+    Ok(())
+}

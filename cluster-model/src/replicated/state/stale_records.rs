@@ -83,7 +83,7 @@ pub struct FoundSnapshots {
 
 impl Snapshot {
     /// Whether a user or a replica keeps it, so that a recovery must return or name it.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub fn is_lasting(&self) -> bool {
         self.keeps == super::SnapshotKind::Contents
             && self.taken
             && !self.temporary

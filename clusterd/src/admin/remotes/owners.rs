@@ -15,6 +15,15 @@ use crate::admin::vm::require_stopped;
 use crate::host::definitions;
 use crate::host::volume_files::VolumeFiles;
 
+/// Whether another cluster may have this VM too.
+fn may_be_duplicate(state: &ClusterState, vm: &Vm) -> bool {
+    let mut exports = state.remotes.exports.keys();
+    vm.held.is_some()
+        || vm.disks.iter().any(|disk| state.is_shared(disk.volume))
+        || state.remotes.origins.contains_key(&vm.id)
+        || exports.any(|id| state.migrations.get(id).is_some_and(|it| it.vm == vm.id))
+}
+
 impl RemotesService {
     pub(super) async fn vm_forget(
         &self,
@@ -35,6 +44,14 @@ impl RemotesService {
         }
         let checked = vm.check_unprotected();
         checked.map_err(|rejection| rejected(&state, &rejection))?;
+        if vm.snapshots.iter().any(cluster_model::Snapshot::is_lasting)
+            && !may_be_duplicate(&state, vm)
+        {
+            return Err(refused(format!(
+                "no other cluster has {0}, and forgetting it would lose its snapshots; to keep its disks, run: clusterctl vm delete {0} --keep-disks",
+                vm.name
+            )));
+        }
         self.give_up_records(&state, vm).await?;
         let forget = RemoteCommand::ForgetVm { vm: vm.id };
         let (index, _) = self.admin.propose(&change, forget.into()).await?;
