@@ -31,7 +31,7 @@ const ANYONE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// The relay; dropping it closes every connection.
 pub struct Relay {
     links: Arc<Links>,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: HashMap<SocketAddr, JoinHandle<()>>,
 }
 
 /// The state of one direction of a link.
@@ -65,16 +65,32 @@ impl Links {
 impl Relay {
     /// Forwards the connections of each `(front, back)` pair from `front` to `back`.
     pub async fn start(pairs: &[(SocketAddr, SocketAddr)]) -> io::Result<Relay> {
-        let links = Arc::new(Links::default());
-        let mut tasks = Vec::new();
+        let mut relay = Relay {
+            links: Arc::default(),
+            tasks: HashMap::new(),
+        };
         for &(front, back) in pairs {
-            let socket = TcpSocket::new_v4()?;
-            socket.set_reuseaddr(true)?;
-            socket.bind(front)?;
-            let listener = socket.listen(1024)?;
-            tasks.push(host_util::spawn(accept(listener, back, links.clone())));
+            relay.open(front, back)?;
         }
-        Ok(Relay { links, tasks })
+        Ok(relay)
+    }
+
+    /// Forwards the connections from `front` to `back`. Needs a runtime.
+    pub fn open(&mut self, front: SocketAddr, back: SocketAddr) -> io::Result<()> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(front)?;
+        let accepting = accept(socket.listen(1024)?, back, self.links.clone());
+        self.tasks.insert(front, host_util::spawn(accepting));
+        Ok(())
+    }
+
+    /// Refuses connections to `front`, as a host without a node does.
+    pub async fn close(&mut self, front: SocketAddr) {
+        if let Some(task) = self.tasks.remove(&front) {
+            task.abort();
+            let _cancelled = task.await;
+        }
     }
 
     /// Cuts both directions between two parties.
@@ -119,7 +135,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        for task in &self.tasks {
+        for task in self.tasks.values() {
             task.abort();
         }
     }

@@ -226,6 +226,11 @@ impl Cluster {
 
     /// Loses every node with its data, and rebuilds the cluster from the state backup in `file`.
     pub(super) fn rebuild_from(&mut self, file: &str) -> anyhow::Result<()> {
+        self.restore_first_node(file)?;
+        self.join_other_nodes()
+    }
+
+    pub(super) fn restore_first_node(&mut self, file: &str) -> anyhow::Result<()> {
         let socket = self.replace_all_nodes()?;
         let restore = ["cluster", "backup", "restore", file, "--hosts-are-off"];
         self.client
@@ -242,6 +247,10 @@ impl Cluster {
             reader.use_token(&token)?;
         }
         self.client.variables.push(("CLUSTERCTL_TOKEN", token));
+        Ok(())
+    }
+
+    pub(super) fn join_other_nodes(&mut self) -> anyhow::Result<()> {
         self.client.eventually(|| self.client.query("status"))?;
         for node in 1..self.local.nodes.len() {
             self.join(node)?;

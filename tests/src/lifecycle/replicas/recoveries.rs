@@ -169,7 +169,7 @@ impl Run {
             self.history.push(self.present().started());
         }
         let site = &mut self.sites[loss.site];
-        site.cluster.rebuild_from(&loss.backup.file)?;
+        site.rebuild_from(&loss.backup.file)?;
         site.cluster.wait_until_healthy()?;
         let volume = text(&view["disks"][0], "volume");
         site.wait_for_role(is_primary, volume, loss.is_alone)?;

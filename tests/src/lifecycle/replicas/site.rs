@@ -144,6 +144,22 @@ impl Site {
         Ok(())
     }
 
+    /// Loses every node, and restores a backup. The relay must not answer for the lost nodes, or the restore is refused.
+    pub fn rebuild_from(&mut self, file: &str) -> anyhow::Result<()> {
+        let local = &self.cluster.local;
+        let mut lost = local.plan.relay_pairs(local.nodes.len() as u8);
+        lost.retain(|(_, back)| local.nodes[1..].iter().any(|it| it.address == *back));
+        for (front, _) in &lost {
+            self.cluster.runtime.block_on(self.relay.close(*front));
+        }
+        self.cluster.restore_first_node(file)?;
+        for (front, back) in lost {
+            let _runtime = self.cluster.runtime.enter();
+            self.relay.open(front, back)?;
+        }
+        self.cluster.join_other_nodes()
+    }
+
     /// Cuts this site's end of the links to the other.
     pub fn cut_from(&self, other: &Site) {
         for own in &self.cluster.local.nodes {
