@@ -99,6 +99,13 @@ impl Run {
         let is_new = |at: &Value| at.as_str() >= Some(after.as_str());
         self.client().eventually(|| {
             let sent = sender.replica()?;
+            let problem = text(&sent, "problem");
+            let doubter = if problem.contains(" refused: ") {
+                receiver
+            } else {
+                sender
+            };
+            doubter.accept_doubted_disks(problem)?;
             ensure!(is_new(&sent["newest_point_at"]), "no new point: {sent}");
             let received = receiver.replica()?;
             let mut points = items(&received, "points").iter();

@@ -129,7 +129,12 @@ impl Run {
             self.sites[site].client(),
             format!("replica failover {VM} --dry-run"),
         );
-        client.eventually(|| client.query(&plan))?;
+        client.eventually(|| {
+            client.query(&plan).or_else(|error| {
+                self.sites[site].accept_doubted_disks(&error.to_string())?;
+                Err(error)
+            })
+        })?;
         self.take_over()?;
         self.sites[site].cluster.delete_unused_files()
     }

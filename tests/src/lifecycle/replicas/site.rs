@@ -184,6 +184,14 @@ impl Site {
         })
     }
 
+    /// Follows the advice of a restored site that cannot tell whether a reusable file name is still the VM's.
+    pub fn accept_doubted_disks(&self, message: &str) -> anyhow::Result<()> {
+        if message.contains("may have been given to another VM") {
+            Administrator::default().follow(self.client(), message, VM, Choice::KeepVm)?;
+        }
+        Ok(())
+    }
+
     /// Exports a stopped VM, which must be in one of the expected states, and returns that moment too.
     pub fn open(
         &self,
