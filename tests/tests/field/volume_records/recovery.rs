@@ -99,8 +99,8 @@ async fn disks_that_are_newer_than_the_backup_keep_their_images() -> anyhow::Res
     }
     site.link("db", "old").await?;
     let backup = back_up(&site).await?;
-    site.does("vm delete db").await?;
-    // This takes the name of the file in the trash.
+    site.does("vm delete db --purge").await?;
+    // This takes the name of the purged file.
     site.link("db", "new").await?;
     site.write("db", 9).await?;
     site.link("web", "spare").await?;
