@@ -51,7 +51,8 @@ impl Run {
     }
 
     /// Runs `replica test` or `replica failover` on any point. Then stops, exports and compares the VM that runs.
-    fn boot_point(&mut self, verb: &str, vm: &str) -> anyhow::Result<(Export, State)> {
+    /// Returns its history, because a pass may have taken its snapshot while the guest ran.
+    fn boot_point(&mut self, verb: &str, vm: &str) -> anyhow::Result<(Export, Vec<State>)> {
         self.check_points()?;
         let is_newest = self.one_in(2);
         let point = self.choose_point(is_newest)?;
@@ -73,7 +74,12 @@ impl Run {
         }
         let opened = site.open(vm, &started, point.may_be_damaged);
         self.comparisons += 1;
-        opened.with_context(|| format!("the {verb} of {name}"))
+        let (export, moment) = opened.with_context(|| format!("the {verb} of {name}"))?;
+        let running = State {
+            guest_writes_min: started[0].guest_writes_min,
+            ..moment.clone()
+        };
+        Ok((export, vec![running, moment]))
     }
 
     pub fn test(&mut self) -> anyhow::Result<()> {
@@ -110,8 +116,8 @@ impl Run {
         self.write()?;
         self.start_or_stop()?;
         let (former, own) = (self.primary, self.present().clone());
-        let (export, moment) = self.boot_point("failover", VM)?;
-        (self.primary, self.export, self.history) = (self.replica(), Some(export), vec![moment]);
+        let (export, history) = self.boot_point("failover", VM)?;
+        (self.primary, self.export, self.history) = (self.replica(), Some(export), history);
         // A failover withdraws the consent, which the next one needs.
         let consent = format!("replica set {VM} --allow-stop");
         self.client().run(&consent)?;
