@@ -10,7 +10,7 @@ apt-config dump Acquire::http Acquire::https >apt.conf
 # Debian ships pgbench in the server's package.
 pgbench='cd /tmp && apt-get download postgresql-17 && dpkg --fsys-tarfile *.deb | tar -xC / --wildcards */bin/pgbench && rm *.deb'
 unshare --mount mmdebstrap --variant=apt --aptopt=apt.conf \
-  --include=systemd-sysv,dbus,sudo,iproute2,iputils-ping,procps,openssh-client,postgresql-client \
+  --include=systemd-sysv,dbus,sudo,iproute2,nftables,iputils-ping,procps,openssh-client,postgresql-client \
   --include=chrony,qemu-system-x86,qemu-utils,ovmf,swtpm \
   --customize-hook="chroot \"\$1\" sh -c '$pgbench'" \
   --dpkgopt=force-unsafe-io trixie out/root "deb $mirror trixie main"
