@@ -69,6 +69,8 @@ async fn scenario(site: &mut MixedSite, old: &Path, new: &Path) -> anyhow::Resul
 }
 
 /// Uses the old release's features, and returns the name of each guest's backup.
+///
+/// At shorter intervals, the schedules and replicas alone saturate two cores, and cutovers time out.
 async fn populate(site: &mut MixedSite) -> anyhow::Result<Vec<String>> {
     site.import_images().await?;
     for options in ["--tag prod", "--linked --tag shop"] {
@@ -89,15 +91,15 @@ async fn populate(site: &mut MixedSite) -> anyhow::Result<Vec<String>> {
     run(
         site,
         &[
-            "backup schedule set often --tag prod --to-volume vol-a --every 1m --keep-last 2",
-            "vm snapshot schedule set often --tag shop --every 1m --keep-last 2",
+            "backup schedule set often --tag prod --to-volume vol-a --every 3m --keep-last 2",
+            "vm snapshot schedule set often --tag shop --every 3m --keep-last 2",
             &format!("user add bob --role operator --tag shop {password}"),
             "quota set shop --max-vcpus 8",
             "cluster set balance_auto=false",
             "team set shop --network prod --volume nfs,smb,rbd,lun",
             "network update prod --guards mac",
             "backup schedule update often --all-vms --compress --time-zone Europe/Berlin",
-            "replica create --tag prod --tag shop --to-cluster west --to-volume vol-a --every 30s",
+            "replica create --tag prod --tag shop --to-cluster west --to-volume vol-a --every 90s",
         ],
     )
     .await?;
