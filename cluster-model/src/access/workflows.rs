@@ -229,8 +229,12 @@ impl ClusterState {
             }
             Command::Snapshot {
                 vm,
-                change: SnapshotChange::Delete { .. },
-            } if self.vms.get(vm).is_some_and(|it| it.is_replica()) => {
+                change: SnapshotChange::Delete { snapshot },
+            } if self
+                .vms
+                .get(vm)
+                .is_some_and(|it| it.protects_point(*snapshot)) =>
+            {
                 super::authorise(who, Call::ReplicaSet, None)
             }
             _ => Ok(()),

@@ -25,8 +25,8 @@ impl ReplicaState {
     /// Describes a replicated VM. `now_ms` is wall-clock time.
     pub fn of(state: &ClusterState, vm: &Vm, replica: &Replica, now_ms: u64) -> ReplicaState {
         let (name, cluster) = (&vm.name, state.remotes.label(&replica.target.cluster));
-        let is_comparison =
-            (replica.receiving.pass).is_some_and(|it| it.method == PassMethod::Comparison);
+        let is_comparison = replica.verification.is_repairing()
+            || (replica.receiving.pass).is_some_and(|it| it.method == PassMethod::Comparison);
         let received = replica
             .receiving
             .pass

@@ -68,6 +68,12 @@ impl SnapshotHistory {
         })
     }
 
+    /// Whether a recovery would lose older snapshots without this file, because it would not know of its merge.
+    pub fn needs_file(&self, path: &str) -> bool {
+        let mut newer = self.snapshots.iter().filter(|it| it.is_lasting()).skip(1);
+        newer.any(|it| it.all_files().any(|file| file.path == path))
+    }
+
     /// The names of the listed snapshots that should return.
     pub(super) fn names(&self) -> BTreeSet<Name> {
         let lasting = self.snapshots.iter().filter(|it| it.is_lasting());

@@ -225,7 +225,7 @@ impl StoredHistory {
         commands.extend(is_unknown.then(|| report.replica(FoundReplica::Unknown)));
         let is_reordered = as_replica.is_some() && history.is_some_and(|it| it.reorders(vm));
         commands.extend(is_reordered.then(|| report.replica(FoundReplica::Reordered)));
-        let is_deleted = vm.is_replica() && self.role == Some(DefinedRole::Ordinary);
+        let is_deleted = vm.replica.is_some() && self.role == Some(DefinedRole::Ordinary);
         commands.extend(is_deleted.then(|| report.replica(FoundReplica::Deleted)));
         if let Some(DefinedRole::Replicated { record, hardware }) = &self.role {
             commands.push(report.replica(FoundReplica::Record(record.clone())));

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use cluster_model::replicated::state::SnapshotHistory;
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::{ClusterState, Vm, VmUuid, Volume};
+use host_util::failpoint;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,12 @@ struct Owned {
     owner: Option<OwnerRecord>,
     #[serde(flatten)]
     rest: serde_json::Map<String, serde_json::Value>,
+}
+
+/// A definition, of which only the snapshots are parsed.
+#[derive(Deserialize)]
+struct History {
+    snapshots: Option<SnapshotHistory>,
 }
 
 pub(crate) fn file_name(vm: VmUuid) -> String {
@@ -95,6 +103,8 @@ pub(crate) async fn write(
     definition: &impl Serialize,
     writer: &str,
 ) -> io::Result<()> {
+    let reached = failpoint::reach("definition.before_write").await;
+    reached.map_err(io::Error::other)?;
     let json = serde_json::to_vec_pretty(definition)?;
     let path = format!("{DIRECTORY}/{name}");
     let temporary = format!("{path}.{writer}.new");
@@ -118,6 +128,13 @@ fn unless_permanent<T: Default>(read: io::Result<T>) -> io::Result<T> {
         Err(error) if !is_transient(&error) => Ok(T::default()),
         read => read,
     }
+}
+
+/// Whether a VM's stored definition still needs a file, because it is older than the merge of that snapshot.
+pub(super) async fn needs_file(files: &VolumeFiles, vm: VmUuid, path: &str) -> io::Result<bool> {
+    let stored = unless_permanent(read::<History>(files, &file_name(vm)).await)?;
+    let history = stored.and_then(|it| it.snapshots);
+    Ok(history.is_some_and(|it| it.needs_file(path)))
 }
 
 /// Reads all owner records on a volume.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use cluster_model::remote::RemoteCommand;
 use cluster_model::storage::owner::OwnerRecord;
 use cluster_model::storage::records;
-use cluster_model::{Command, Leftover, NodeId, VolumeId};
+use cluster_model::{Command, Leftover, NodeId, Snapshot, VolumeId};
 
 use super::Host;
-use super::definitions::OwnerCache;
+use super::definitions::{self, OwnerCache};
 use super::file_records;
 use super::retries::Subject;
 use super::volume_files::VolumeFiles;
@@ -101,6 +101,10 @@ enum DeleteError {
     Read(#[from] crate::raft::ReadError),
     #[error("cannot read which cluster owns it: {0}")]
     OwnerUnknown(String),
+    #[error("cannot read its VM's stored definition: {0}")]
+    DefinitionUnread(std::io::Error),
+    #[error("its VM's stored definition does not record the merge yet")]
+    MergeUnrecorded,
     #[error("cannot record that its disk is complete: {0}")]
     Unrecorded(#[from] std::io::Error),
     #[error("it belongs to another cluster, and cannot be forgotten yet: {0}")]
@@ -150,6 +154,17 @@ async fn delete_one(log: &Log, host: &Host, file: &Leftover) -> Result<(), Delet
         return Ok(());
     }
     let state = log.state();
+    if let Some((vm, volume)) = state.former_vm_of(file).zip(state.volumes.get(&file.volume))
+        && vm.snapshots.iter().any(Snapshot::is_lasting)
+        // Other volumes keep the definition of the time when the VM left them.
+        && vm.disks.iter().any(|it| it.volume == file.volume)
+    {
+        let files = VolumeFiles::new(&host.broker, &state, volume);
+        let is_needed = definitions::needs_file(&files, vm.uuid(), &file.path).await;
+        if is_needed.map_err(DeleteError::DefinitionUnread)? {
+            return Err(DeleteError::MergeUnrecorded);
+        }
+    }
     if let Some(((disk, record), volume)) =
         records::completion(&state, file).zip(state.volumes.get(&file.volume))
     {

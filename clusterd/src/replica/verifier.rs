@@ -19,6 +19,8 @@ use super::{POLL_INTERVAL, ReplicaError};
 
 /// The time for reading a slice once, even if a pass is due.
 const READ_TIME_MIN: Duration = Duration::from_secs(1);
+/// Reading a slice may also take the interval divided by this. A 1 TiB disk needs about a fiftieth.
+const BUSY_DIVISOR: u64 = 30;
 /// The longest pause after failures. It grows with their duration, because each attempt reads a slice.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// The time that a monitor gets for taking a snapshot.
@@ -125,12 +127,14 @@ impl Comparison<'_> {
         let theirs = theirs.ok_or(ReplicaError::Invalid("it lacks a disk"))?;
         // The data, the tracker and the replica are read in turn, and the next pass should not wait for that.
         let left_ms = sender::time_to_pass_ms(replica, member.host.clock.wall_ms());
+        // Passes that leave no time must still let the round keep its schedule.
+        let time_ms = (left_ms / 3).max(u64::from(replica.options.every_s) * 1_000 / BUSY_DIVISOR);
         let reader = SliceReader {
             member,
             state: self.state,
             vm: self.vm,
             disk: self.slice.disk as usize,
-            time: Duration::from_millis(left_ms / 3).clamp(READ_TIME_MIN, READ_TIME_MAX),
+            time: Duration::from_millis(time_ms).clamp(READ_TIME_MIN, READ_TIME_MAX),
             is_requested: self.plan.verification.is_requested(),
         };
         let ours = reader.sums(self.slice.range.clone()).await?;

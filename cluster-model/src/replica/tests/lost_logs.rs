@@ -372,12 +372,25 @@ fn a_replica_whose_disks_have_another_order_is_left_to_a_scan() {
 
 #[test]
 fn a_restore_does_not_undo_the_deletion_of_a_replica() {
-    let mut sites = in_a_pass();
-    let backup = sites.worlds[1].state.clone();
-    let mut volume = Volume::of(&sites, 1);
-    volume.history.role = Some(DefinedRole::Ordinary);
-    volume.restore(&mut sites.worlds[1], &backup);
-    assert!(sites.vm(1).replica.is_none() && hold(&sites, 1).contains("was a replica"));
+    // The second site may have been the primary at the time of the backup, and have switched back since.
+    for mut sites in [in_a_pass(), switched()] {
+        let backup = sites.worlds[1].state.clone();
+        let mut volume = Volume::of(&sites, 1);
+        volume.history.role = Some(DefinedRole::Ordinary);
+        volume.restore(&mut sites.worlds[1], &backup);
+        assert!(sites.vm(1).replica.is_none() && hold(&sites, 1).contains("after the backup"));
+    }
+}
+
+#[test]
+fn a_former_primary_whose_disks_have_all_moved_is_left_to_a_scan() {
+    let mut sites = Sites::replicating();
+    let (backup, mut volume) = (sites.worlds[0].state.clone(), Volume::of(&sites, 0));
+    (volume.history, volume.listing) = Default::default();
+    volume.restore(&mut sites.worlds[0], &backup);
+    let state = &sites.worlds[0].state;
+    assert!(state.vms.is_empty());
+    assert!(worded(&state.events.back().unwrap().detail).contains("--scan"));
 }
 
 #[test]

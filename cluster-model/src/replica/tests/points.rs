@@ -184,8 +184,9 @@ fn a_deleted_replica_stays_as_its_newest_point_without_a_network() {
     sites.advance(300_000);
     sites.begin(0);
     sites.claim(1);
-    let nics = &mut sites.worlds[1].state.vms.get_mut(&vm).unwrap().spec.nics;
-    nics.push(NicSpec::default());
+    let spec = &mut sites.worlds[1].state.vms.get_mut(&vm).unwrap().spec;
+    spec.boot = crate::testing::pc(|_| {}).boot;
+    spec.nics.push(NicSpec::default());
     let point = sites.vm(1).newest_point().unwrap().id;
     sites.worlds[1].done(ReplicaCommand::Delete { vms: vec![vm] }.into());
     let kept = sites.vm(1);
@@ -193,6 +194,30 @@ fn a_deleted_replica_stays_as_its_newest_point_without_a_network() {
     assert_eq!(kept.reverts_to, Some(point));
     let change = SnapshotChange::Stay;
     sites.worlds[1].refused(Command::Snapshot { vm, change });
+}
+
+#[test]
+fn a_deleted_replica_of_the_built_in_vmm_loses_its_nics() {
+    let mut sites = Sites::replicating();
+    let vm = sites.vm(1).id;
+    let spec = &mut sites.worlds[1].state.vms.get_mut(&vm).unwrap().spec;
+    spec.nics.push(NicSpec::default());
+    sites.worlds[1].done(ReplicaCommand::Delete { vms: vec![vm] }.into());
+    assert_eq!(sites.vm(1).spec.nics, []);
+}
+
+#[test]
+fn half_written_disks_are_not_kept_without_their_points() {
+    let mut sites = Sites::replicating();
+    let vm = sites.vm(1).id;
+    sites.advance(300_000);
+    sites.begin(0);
+    sites.claim(1);
+    sites.worlds[1].done(ReplicaCommand::Delete { vms: vec![vm] }.into());
+    let delete = |keep_disks| Command::DeleteVm { vm, keep_disks };
+    let refusal = sites.worlds[1].refused(delete(true)).to_string();
+    assert!(refusal.contains("partly reverted"), "{refusal}");
+    sites.worlds[1].done(delete(false));
 }
 
 #[test]

@@ -205,8 +205,8 @@ fn disks_that_change_their_slots_are_compared() {
 
 #[test]
 fn only_an_administrator_deletes_a_point() {
-    let sites = Sites::replicating();
-    let may = |at: usize, role| {
+    let mut sites = Sites::replicating();
+    let may = |sites: &Sites, at: usize, role| {
         let who = CallerIdentity::Bearer(Bearer {
             token: "t".into(),
             user: name("ann"),
@@ -222,12 +222,21 @@ fn only_an_administrator_deletes_a_point() {
     };
     assert_eq!(
         [
-            may(1, Role::Operator),
-            may(1, Role::Admin),
-            may(0, Role::Operator)
+            may(&sites, 1, Role::Operator),
+            may(&sites, 1, Role::Admin),
+            may(&sites, 0, Role::Operator)
         ],
         [false, true, true]
     );
+
+    // The first site's own writes stay protected when it is the primary again.
+    sites.fail_over(1, None);
+    sites.settle(1);
+    sites.exchange(0);
+    sites.cycle(1);
+    sites.fail_over(0, None);
+    let own = sites.vm(0).snapshots[0].point().unwrap().1;
+    assert!(own == PointKind::Unreplicated && !may(&sites, 0, Role::Operator));
 }
 
 #[test]

@@ -46,6 +46,27 @@ fn a_switch_reverses_the_direction_without_a_comparison() {
 }
 
 #[test]
+fn a_takeover_is_unheard_until_the_sites_meet() {
+    let mut sites = Sites::replicating();
+    sites.fail_over(1, None);
+    sites.settle(1);
+    let unheard = |sites: &Sites| [0, 1].map(|at| sites.replica(at).is_takeover_unheard());
+    assert_eq!(unheard(&sites), [false, true]);
+    sites.exchange(0);
+    sites.exchange(1);
+    assert_eq!(unheard(&sites), [false, false]);
+}
+
+#[test]
+fn a_switch_is_refused_while_other_disks_wait_for_a_restart() {
+    let mut sites = Sites::replicating();
+    sites.define(0, |_| {}, vec![crate::testing::disk("other")]);
+    let vms = vec![sites.vm(0).id];
+    let refusal = sites.worlds[0].refused(ReplicaCommand::Switch { vms }.into());
+    assert!(refusal.to_string().contains("vm stop db"), "{refusal}");
+}
+
+#[test]
 fn a_stalled_switch_starts_its_guest_again() {
     let mut sites = Sites::replicating();
     request_switch(&mut sites, 0);

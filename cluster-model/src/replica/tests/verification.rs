@@ -90,6 +90,9 @@ fn a_mismatch_marks_the_points_until_a_comparison_makes_a_new_one() {
     for at in [0, 1] {
         let verification = sites.replica(at).verification;
         assert!(verification.is_repairing() && !verification.is_requested());
+        let (world, vm) = (&sites.worlds[at], sites.vm(at));
+        let state = ReplicaState::of(&world.state, vm, sites.replica(at), world.now_ms);
+        assert_eq!(state, ReplicaState::Copying(0));
         let events = sites.worlds[at].state.events.iter();
         assert_eq!(events.filter(|it| it.kind == "replica.mismatch").count(), 1);
     }

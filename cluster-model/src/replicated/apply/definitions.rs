@@ -342,6 +342,12 @@ fn replica_keys(disks: &[Disk]) -> impl Iterator<Item = Option<usize>> {
 }
 
 impl Vm {
+    /// Whether its next stop gives it other disks, or gives them other counterparts in a replica.
+    pub(super) fn has_pending_disk_change(&self) -> bool {
+        let disks = self.wanted().disks;
+        !are_same_disks(&disks, &self.disks) || !replica_keys(&disks).eq(replica_keys(&self.disks))
+    }
+
     /// Whether a running guest or saved memory depends on the current hardware.
     pub fn has_guest_state(&self) -> bool {
         self.ownership.owner.is_some() || self.resumes_from.is_some()

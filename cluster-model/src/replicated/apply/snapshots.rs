@@ -43,6 +43,11 @@ impl Vm {
 }
 
 impl ClusterState {
+    /// The VM that has left this file, if it still has its name.
+    pub fn former_vm_of(&self, file: &crate::Leftover) -> Option<&Vm> {
+        self.vm_named(&Name::new(file.of.trim_start_matches(OF_REPLICA)).ok()?)
+    }
+
     pub(super) fn change_snapshots(
         &mut self,
         entry: &mut Entry<'_>,

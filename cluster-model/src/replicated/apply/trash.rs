@@ -108,14 +108,7 @@ impl ClusterState {
             if let TrashOrigin::DeletedVm { definition, .. } = &mut record.origin
                 && definition.spec.nics.iter().any(is_on_it)
             {
-                let spec = &mut Arc::make_mut(definition).spec;
-                for nic in spec.nics.iter_mut().filter(|it| is_on_it(it)) {
-                    nic.link_down = true;
-                }
-                // The built-in VMM cannot disconnect a NIC.
-                if spec.boot.pc().is_none() {
-                    spec.nics.retain(|it| !it.link_down);
-                }
+                Arc::make_mut(definition).spec.disconnect_nics(is_on_it);
             }
         }
     }

@@ -239,6 +239,10 @@ impl ClusterState {
         if let Some(why) = self.keeps_its_luns(known) {
             return bad(text!(FieldVm), why);
         }
+        // Kept disks outlast the snapshot that would make them consistent.
+        if disposal == Disposal::Keep && self.level >= SAFE_DEFAULTS && known.stale.is_none() {
+            known.check_not_partly_reverted()?;
+        }
         let name = known.name.clone();
         if disposal != Disposal::Delete {
             self.check_team_share(entry, Table::Leftovers)?;

@@ -45,6 +45,12 @@ impl Replica {
         self.peer.is_some_and(|peer| peer.term > self.role.term)
     }
 
+    /// Whether this cluster has taken the VM over, and the other has not confirmed that.
+    pub fn is_takeover_unheard(&self) -> bool {
+        let heard = self.peer.map_or(0, |peer| peer.term);
+        self.is_primary() && heard < self.role.term && !self.is_abandoned
+    }
+
     /// Whether both clusters may run the VM, because this one does not let the other stop it.
     pub(crate) fn is_disputed(&self) -> bool {
         self.is_primary() && self.is_superseded() && !self.role.consents && !self.is_abandoned
@@ -80,6 +86,12 @@ impl Disk {
 }
 
 impl Vm {
+    /// Whether only an administrator may delete this snapshot: any of a replica, and a former primary's own writes.
+    pub(crate) fn protects_point(&self, id: SnapshotId) -> bool {
+        let point = self.snapshot(id).and_then(Snapshot::point);
+        self.is_replica() || matches!(point, Some((_, PointKind::Unreplicated)))
+    }
+
     /// The trackers of earlier passes, on which a pass can be based.
     pub fn pass_bases(&self, pass: PassId) -> impl Iterator<Item = (PassId, &Snapshot)> {
         let usable = self.snapshots.iter().filter(|it| it.taken && !it.deleted);

@@ -197,6 +197,16 @@ impl Vm {
         names.chunks(NAMES_MAX).map(describe).collect()
     }
 
+    /// Whether the comparison has found that every disk of the record was removed or moved later.
+    pub(crate) fn has_lost_all_disks(&self) -> bool {
+        let is_removed = |disk: &Disk| {
+            let removed = self.stale.iter().flat_map(|it| &it.changes.removed);
+            let mut removed = removed.filter_map(|it| it.split_once(':'));
+            removed.any(|(_, path)| path == disk.path)
+        };
+        !self.disks.is_empty() && self.disks.iter().all(is_removed)
+    }
+
     /// Describes why the record's disks may not be the VM's current ones, and what to do about it.
     pub fn disk_mismatch(&self) -> Option<String> {
         let stale = self.stale.as_ref()?;
@@ -206,11 +216,7 @@ impl Vm {
             return doubt.or_else(|| stale.has_lost_revert().then(|| text!(RevertLost, vm)));
         }
         let list = |disks: &BTreeSet<String>| Vec::from_iter(disks.iter().cloned()).join(", ");
-        let is_removed = |disk: &Disk| {
-            let mut removed = changes.removed.iter().filter_map(|it| it.split_once(':'));
-            removed.any(|(_, path)| path == disk.path)
-        };
-        if !self.disks.is_empty() && self.disks.iter().all(is_removed) {
+        if self.has_lost_all_disks() {
             return Some(
                 match changes.added.first().and_then(|it| it.split_once(':')) {
                     Some((volume, _)) => {

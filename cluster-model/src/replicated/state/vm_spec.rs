@@ -182,6 +182,16 @@ pub struct VmSpec {
 }
 
 impl VmSpec {
+    /// Disconnects the chosen NICs. The built-in VMM cannot do that, so it loses them.
+    pub(crate) fn disconnect_nics(&mut self, is_chosen: impl Fn(&NicSpec) -> bool) {
+        for nic in self.nics.iter_mut().filter(|it| is_chosen(it)) {
+            nic.link_down = true;
+        }
+        if self.boot.pc().is_none() {
+            self.nics.retain(|it| !it.link_down);
+        }
+    }
+
     /// Creates a specification whose other fields have the defaults of the stored format.
     pub fn new(vcpus: u32, memory_mib: u64, boot: Boot) -> VmSpec {
         VmSpec {

@@ -50,11 +50,11 @@ messages! {
 
     // apply/replicas/recovery.rs, state/stored_replicas.rs, storage/stored_history.rs
     ReplicaOutdated(name, volume)
-        "the record of the replica {name} was removed, because its disks have changed since; to recreate it with its points: clusterctl cluster recover --scan {volume}"
+        "the record of the replicated VM {name} was removed, because its disks have changed since; to recreate it with its points: clusterctl cluster recover --scan {volume}"
     RoleUnknown(vm)
         "its volume holds replicas, and its definition does not say whether it is one. Check that no other cluster runs it. A replica's disks are consistent only at its points, so revert a replica to its newest one: clusterctl vm snapshot list {vm}. Then run: clusterctl vm set {vm} --accept-disks"
     FormerReplicaRestored(vm)
-        "it was a replica until after the backup, and its NICs are connected as they were then. Check that no other cluster runs it, and run: clusterctl vm set {vm} --accept-disks"
+        "its replication ended after the backup, so another cluster may have it now, and its NICs are connected as they were then. Check that no other cluster runs it, and run: clusterctl vm set {vm} --accept-disks"
     PrimaryElsewhere(vm, cluster)
         "{cluster} has taken it over. To make this copy the replica: clusterctl replica set {vm} --allow-stop. To run both: clusterctl vm set {vm} --accept-disks"
     CopyElsewhere(vm, cluster)
@@ -84,6 +84,8 @@ messages! {
 
     // apply/replicas/switches.rs
     SwitchWithoutPoint(name, cluster) "the copy of {name} in {cluster} must catch up first, so that the guest is down only briefly; see: clusterctl replica list"
+    SwitchWithOtherDisks(name)
+        "a change to the disks of {name} is pending, so the guest would be down while all disks are compared; to apply it first: clusterctl vm stop {name} && clusterctl vm start {name}"
     SwitchUnreversible(name, problem) "{name} could not be replicated back: {problem}"
     NotSwitching(name) "{name} is not being switched"
     SwitchRequested(name, cluster) "{name} will switch to {cluster}"

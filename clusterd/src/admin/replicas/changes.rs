@@ -66,6 +66,13 @@ fn describe_deletion(state: &ClusterState, vm: &Vm, plan: &mut ReplicaPlanned) {
             "kept",
             "its role has not been read since the recovery, so its disks stay as they are, and may be inconsistent".to_owned(),
         ),
+        _ if vm.replica.as_ref().is_some_and(|it| it.is_takeover_unheard()) => (
+            "kept",
+            format!(
+                "{0} does not know of the takeover, and will never learn of it: if {0} returns, it runs its own copy with the same addresses",
+                plan.remote
+            ),
+        ),
         _ if !vm.is_replica() => ("kept", String::new()),
         _ if vm.is_unfinished_replica() => (
             "deleted",
@@ -79,6 +86,10 @@ fn describe_deletion(state: &ClusterState, vm: &Vm, plan: &mut ReplicaPlanned) {
             );
             return;
         }
+        _ if vm.pc().is_none() && !vm.spec.nics.is_empty() => (
+            "kept",
+            "the built-in VMM cannot disconnect a NIC, so its NICs are removed".to_owned(),
+        ),
         _ => ("kept", String::new()),
     };
     outcome.clone_into(&mut plan.outcome);

@@ -229,7 +229,7 @@ impl ReplicasService {
             .await
     }
 
-    /// No guest is shut down for a cluster that does not answer, and a lack of memory there gets a warning.
+    /// No guest is shut down for a cluster that does not answer, and what the VM may lack there gets a warning.
     async fn check_remotes(&self, state: &ClusterState, vms: &[&Vm], plans: &mut [ReplicaPlanned]) {
         let mut spare_mib = std::collections::BTreeMap::new();
         for (vm, plan) in vms
@@ -240,6 +240,12 @@ impl ReplicasService {
             let Some(cluster) = vm.replica.as_ref().map(|it| &it.target.cluster) else {
                 continue;
             };
+            if state.has_backup_schedule(vm) {
+                plan.warnings.push(format!(
+                    "this cluster's schedules will skip it; it needs its own backup schedule in {}",
+                    plan.remote
+                ));
+            }
             if !spare_mib.contains_key(cluster) {
                 let response =
                     client::exchange(self.node.dialer(), state, cluster, &Request::Status);

@@ -176,3 +176,35 @@ async fn a_restore_resumes_a_merge_that_has_shortened_its_source() -> anyhow::Re
     ensure!(lost.any(|it| it.detail.ends_with(": newer")), "{events:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merged_file_stays_while_the_stored_definition_needs_it() -> anyhow::Result<()> {
+    let mut cluster = TestCluster::start(Setup::default()).await?;
+    stopped_vm(&cluster, "1MiB").await?;
+    let first = random(1 << 20);
+    write(&cluster, 0, &first).await?;
+    for snapshot in ["older", "newer"] {
+        let create = format!("vm snapshot create db {snapshot}");
+        cluster.does(&create).await?;
+        write(&cluster, 0, &random(1 << 20)).await?;
+    }
+    let backup = back_up(&cluster).await?;
+    let is_current = |text: &str| text.contains("newer") && !text.contains(r#""made": false"#);
+    definition_when(&cluster, is_current).await?;
+    cluster.arm("n1", "definition.before_write=error")?;
+    cluster.does("vm snapshot delete db newer").await?;
+    let log = cluster.local.nodes[0].folder.join("clusterd.log");
+    let is_tried = async || {
+        let text = std::fs::read_to_string(&log)?;
+        Ok(text.contains("an unused file").then_some(()))
+    };
+    wait_until("the attempt to delete the file", is_tried).await?;
+    cluster.local.kill_node(0);
+    cluster.arm("n1", "")?;
+
+    restore(&mut cluster, &backup).await?;
+    let is_back = async || Ok(cluster.read_point("db", "older").await.ok());
+    let disks = wait_until("the older snapshot", is_back).await?;
+    ensure!(are_equal(&disks[0], &first));
+    Ok(())
+}

@@ -8,6 +8,7 @@
 use super::super::{Applied, Entry};
 use super::points::NewPoint;
 use super::{refuse, wait_for};
+use crate::feature_levels::SAFE_DEFAULTS;
 use crate::ids::{LogIndex, VmId};
 use crate::replicated::event::Severity;
 use crate::replicated::rejection::Rejection;
@@ -36,6 +37,9 @@ impl ClusterState {
         wait_for(self.sending_wait(known).or_else(|| self.pass_wait(known)))?;
         wait_for(replica.problem.clone())?;
         // The guest would be down while its disks are compared, or while the link catches up.
+        if self.level >= SAFE_DEFAULTS && known.has_pending_disk_change() {
+            return refuse(text!(SwitchWithOtherDisks, name));
+        }
         let open = replica.sending.pass.map_or(PassId(0), |it| it.id);
         let has_base = known.pass_bases(open).next().is_some();
         let is_behind = replica.sending.is_behind || replica.verification.is_repairing();

@@ -84,9 +84,9 @@ impl ClusterState {
         }
         // The primary may still run with the same addresses, even if its cluster has ended the replication.
         if is_copy {
-            let pending = known.pending.iter_mut().flat_map(|it| &mut it.spec.nics);
-            for nic in known.spec.nics.iter_mut().chain(pending) {
-                nic.link_down = true;
+            known.spec.disconnect_nics(|_| true);
+            if let Some(pending) = &mut known.pending {
+                pending.spec.disconnect_nics(|_| true);
             }
             known.defined = entry.index;
         }

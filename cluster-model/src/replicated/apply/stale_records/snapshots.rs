@@ -105,7 +105,12 @@ impl ClusterState {
             let has_same_disks = stale.changes.is_empty();
             let is_replica = match &search.replica {
                 Some(stored) => !stored.is_primary(),
-                None => self.level >= SAFE_DEFAULTS && self.vm(id)?.is_replica(),
+                // No volume of the record knows the role any more, so a primary may have become the replica.
+                None => {
+                    let vm = self.vm(id)?;
+                    let is_unknown = vm.replica.is_some() && vm.has_lost_all_disks();
+                    self.level >= SAFE_DEFAULTS && (vm.is_replica() || is_unknown)
+                }
             };
             if is_replica && (!has_same_disks || search.is_reordered) {
                 return self.forget_outdated_replica(entry, id);
