@@ -55,7 +55,7 @@ Examples:
     },
     /// Compare all disks with the other cluster's now, and repair any difference in a new point.
     ///
-    /// Works in either cluster. Exits with status 1 if there was a difference.
+    /// Skips the blocks written since the newest point. Works in either cluster. Exits with status 1 if there was a difference.
     Verify(Selection),
     /// Start a disposable clone of a recovery point, with its NICs disconnected. Replication continues.
     Test(recovery::TestArgs),
@@ -147,7 +147,12 @@ fn seconds(text: &str) -> Result<u32, ValueError> {
 fn space_bytes(text: &str) -> Result<u64, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "off" | "none" | "0" => Ok(0),
-        _ => super::vm::parse_bytes(text),
+        _ => match super::vm::parse_bytes(text)? {
+            0..0x10_0000 => Err(format!(
+                "{text} is less than 1MiB; give a unit, such as 500G"
+            )),
+            bytes => Ok(bytes),
+        },
     }
 }
 
@@ -318,7 +323,7 @@ async fn delete(
         ),
         ("replica", _) => format!("the replica {} will be deleted", it.vm),
         _ => format!(
-            "{} will no longer be replicated; {} keeps its copy until you run this command there",
+            "{} will no longer be replicated; any copy in {} stays, and is locked until you run this command there",
             it.vm, it.remote
         ),
     });

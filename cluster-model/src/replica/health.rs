@@ -42,6 +42,10 @@ impl ReplicaState {
             ReplicaState::Stalled(worded(&text!(ReplicaAbandoned, cluster, name)))
         } else if replica.switch.is_some() {
             ReplicaState::Switching
+        } else if replica.is_recorded() && replica.is_takeover_unheard() {
+            ReplicaState::Stalled(format!(
+                "{cluster} has not confirmed the failover, so it may still run its own copy; see: clusterctl remote list, and replica list there"
+            ))
         } else if let Some(problem) = &replica.problem {
             ReplicaState::Stalled(if replica.is_primary() {
                 worded(problem)

@@ -391,7 +391,7 @@ pub const SUITES: &[Suite] = &[
     tasks("chaos", &["chaos --dev --minutes 30 --nodes 5 --server ganesha --seed {seed}"], "30 minutes of faults on five nodes with nfs-ganesha"),
     tasks("chaos-embedded", &["chaos --dev --minutes 30 --seed {seed}"], "30 minutes of faults on three nodes with the embedded NFS server"),
     tasks("recovery", &["lifecycle --steps 1000 --seed {seed} --servers --recovery"], "1,000 random steps with lost state and lost files, on NFS, SMB, Ceph and a fenced LUN"),
-    tasks("replicas", &["lifecycle --steps 1000 --seed {seed} --replicas --servers"], "1,000 random steps on a replicated VM, with damage and restores at both sites, on NFS, SMB, Ceph and a fenced LUN"),
+    tasks("replicas", &["lifecycle --release --steps 1000 --seed {seed} --replicas --servers"], "1,000 random steps on a replicated VM, with damage and restores at both sites, on NFS, SMB, Ceph and a fenced LUN"),
     tasks("endurance", &["availability --endurance 120 --seed {seed}"], "two hours of faults and routine work with 30 guests on NFS, SMB, Ceph and a LUN"),
     tasks("backups", &["lifecycle --release --backups 400"], "400 consecutive backups of a VM that keeps one snapshot"),
     tasks("soak", &["soak --migrations 200 --failovers 20"], "200 migrations and 20 failovers"),

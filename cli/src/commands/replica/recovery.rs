@@ -377,6 +377,6 @@ pub(super) async fn fail_over(
     let words = text::plan(&plan, |it| {
         format!("✔ {} {state} here from {}", it.vm, text::point(it))
     });
-    let consent = "Until you switch back or set --allow-stop, the other cluster cannot stop a VM that has failed over.";
+    let consent = "For safety, the other cluster cannot stop a VM that has failed over, until you switch back or set --allow-stop.";
     c.print(&plan, format!("{words}\n{consent}"))
 }

@@ -43,7 +43,7 @@ fn state(replica: &ReplicaView) -> String {
     }
 }
 
-fn newest(replica: &ReplicaView) -> String {
+pub(super) fn newest(replica: &ReplicaView) -> String {
     (replica.newest_point_age_s).map_or("none".to_owned(), |it| format!("{} ago", age(it)))
 }
 

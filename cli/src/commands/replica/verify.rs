@@ -73,7 +73,10 @@ fn result(replica: &ReplicaView) -> String {
     if replica.verifying {
         format!("✘ {vm} is {state}, and will be verified later; see: clusterctl replica list")
     } else if replica.mismatch_at_ms == 0 {
-        format!("✔ {vm} matches its copy in {remote}")
+        let point = text::newest(replica);
+        format!(
+            "✔ {vm} matches its copy in {remote}, apart from writes since the newest point ({point})"
+        )
     } else {
         text::mismatch(replica)
     }

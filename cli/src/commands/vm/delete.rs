@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{TrashedFile, VmDeleteRequest, VmState};
+use proto::admin::{ReplicaListRequest, TrashedFile, VmDeleteRequest, VmState};
 
 use super::{changes, find, stop};
 use crate::Context;
@@ -44,6 +44,13 @@ pub(super) async fn run(
         false if has_snapshots => ", its disks and its snapshots",
         false => " and its disks",
     };
+    // A team's user may not list replicas.
+    let request = ReplicaListRequest {
+        vm: name.to_owned(),
+    };
+    let listed = connection.replicas.replica_list(request).await;
+    let replicas = listed.map(|it| it.into_inner().replicas);
+    let primaries = replicas.iter().flatten().filter(|it| it.role == "primary");
     let stays: String = devices
         .iter()
         .map(|disk| format!("; {} ({}) keeps its content", disk.volume, disk.path))
@@ -53,6 +60,7 @@ pub(super) async fn run(
                 .filter(|_| keep_disks)
                 .map(|disk| format!("; {} on {} is kept", disk.path, disk.volume)),
         )
+        .chain(primaries.map(|it| format!("; its replica in {} stays", it.remote)))
         .collect();
     let verb = if purge {
         "Permanently delete"

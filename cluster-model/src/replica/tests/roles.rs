@@ -52,6 +52,8 @@ fn a_takeover_is_unheard_until_the_sites_meet() {
     sites.settle(1);
     let unheard = |sites: &Sites| [0, 1].map(|at| sites.replica(at).is_takeover_unheard());
     assert_eq!(unheard(&sites), [false, true]);
+    let state = ReplicaState::of(&sites.worlds[1].state, sites.vm(1), sites.replica(1), 0);
+    assert!(matches!(state, ReplicaState::Stalled(why) if why.contains("may still run")));
     sites.exchange(0);
     sites.exchange(1);
     assert_eq!(unheard(&sites), [false, false]);

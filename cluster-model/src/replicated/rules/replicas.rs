@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::preparation::spread;
 use super::snapshots::SNAPSHOTS_MAX;
-use crate::ids::{LogIndex, NodeId, VmId};
+use crate::ids::{LogIndex, NodeId, SnapshotId, VmId};
 use crate::replicated::state::operations::Task;
 use crate::replicated::state::replicas::{PassId, PointKind, Replica, ReplicaId, ReplicaSnapshot};
 use crate::replicated::state::{

@@ -23,7 +23,8 @@ messages! {
     RemoteLacksNode(name) "it has no node {name}"
     TheSource "the source"
     InvalidOffer "the description of the VM is invalid"
-    RemoteUuidTaken(other, uuid) "its VM {other} has the same UUID, {uuid}"
+    RemoteUuidTaken(other, uuid)
+        "its VM {other} has the same UUID, {uuid}; if that is an outdated copy, run there: clusterctl vm delete {other}"
     UuidNeedsUpgrade(other)
         "its VM {other} has the same UUID; first run on the source: clusterctl cluster upgrade finalize"
     UuidNeedsCopy(volume)

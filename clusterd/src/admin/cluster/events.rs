@@ -314,7 +314,7 @@ fn vm_summary(state: &ClusterState, vm: &cluster_model::Vm) -> String {
             } else if (vm.disks.iter()).any(|it| it.image.is_some() && it.backing.is_none()) {
                 "; it starts when its image has been copied to its disk"
             } else if vm.reverts_to.is_some() {
-                "; it starts when its disks have been reverted, which waits while their volume is full (see: clusterctl volume list)"
+                "; it starts when its disks have been reverted; if that takes long, check the free space: clusterctl volume list"
             } else {
                 "; it is starting"
             }

@@ -153,3 +153,24 @@ async fn the_next_pass_repairs_another_programs_write() -> anyhow::Result<()> {
     let outcome = outcome.await;
     pair.finish(outcome)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_name_what_they_cannot_do_at_the_other_site() -> anyhow::Result<()> {
+    let mut pair = sites(1).await?;
+    let outcome = async {
+        let (export, _) = replicated(&pair, "replica create db --to-cluster west").await?;
+        export.close().await?;
+        let [east, west] = &mut pair.0;
+        west.refuses("replica set db --space 500", "give a unit")
+            .await?;
+        west.local.kill_node(0);
+        east.refuses("--timeout 20s replica verify db", "west")
+            .await?;
+        east.does("vm stop db").await?;
+        let said = east.does("-y vm delete db --purge").await?;
+        ensure!(said.contains("its replica in west stays"), "{said}");
+        Ok(())
+    };
+    let outcome = outcome.await;
+    pair.finish(outcome)
+}
