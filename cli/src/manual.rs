@@ -102,7 +102,7 @@ fn the_manual_stays_short() {
     let pages = handwritten_pages();
     let words = pages.iter().flat_map(|(_, text)| text.split_whitespace());
     let count = words.count();
-    assert!((10_000..=60_000).contains(&count), "{count} words");
+    assert!((10_000..=55_000).contains(&count), "{count} words");
 }
 
 #[test]
