@@ -40,6 +40,9 @@ impl ReplicaState {
             ))
         } else if replica.is_abandoned {
             ReplicaState::Stalled(worded(&text!(ReplicaAbandoned, cluster, name)))
+        } else if let Some(why) = state.comparison_wait(vm) {
+            // Its points return with the comparison.
+            ReplicaState::Stalled(worded(&why))
         } else if replica.switch.is_some() {
             ReplicaState::Switching
         } else if replica.is_recorded() && replica.is_takeover_unheard() {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::sites::Sites;
 use crate::remote::Response;
 use crate::remote::protocol::{answer, outcome, requests};
-use crate::replica::{PassPosition, ReplicaChange, ReplicaCommand, ReplicaId, ReplicaStep};
+use crate::replica::{
+    PassPosition, ReplicaChange, ReplicaCommand, ReplicaId, ReplicaState, ReplicaStep,
+};
 use crate::replicated::state::operations::NewVm;
 use crate::replicated::state::{
     DefinedDisk, ListedFiles, MergeStage, SnapshotHistory, VolumeListing,
@@ -229,6 +231,14 @@ fn a_restored_primary_without_consent_is_held_until_it_consents() {
     sites.set(0, consent(true));
     sites.settle(0);
     assert!(sites.vm(0).is_replica() && !sites.vm(0).is_held());
+}
+
+#[test]
+fn a_restored_replica_says_why_it_lists_no_points_yet() {
+    let mut sites = Sites::replicating();
+    sites.worlds[1].recover();
+    let state = ReplicaState::of(&sites.worlds[1].state, sites.vm(1), sites.replica(1), 0);
+    assert!(matches!(state, ReplicaState::Stalled(why) if why.contains("no node has compared")));
 }
 
 #[test]

@@ -225,7 +225,7 @@ impl ClusterState {
     }
 
     /// Returns the reason that a VM waits for a comparison, if it does.
-    pub(crate) fn comparison_wait(&self, vm: &Vm) -> Option<String> {
+    pub fn comparison_wait(&self, vm: &Vm) -> Option<String> {
         let volume = self.volume_label(vm.unchecked_volumes().next()?);
         Some(if vm.stale.as_ref()?.unchecked.is_empty() {
             text!(DisksMayHaveMoved, vm = vm.name, volume)

@@ -37,6 +37,10 @@ fn point_of<'s>(
     state
         .check_side(vm.id, false)
         .map_err(|why| why.in_words(state))?;
+    // After a recovery, the points return with the comparison.
+    if let Some(why) = state.comparison_wait(vm) {
+        return Err(cluster_model::worded(&why));
+    }
     let id = match (choice.name.trim(), choice.older_than_s) {
         ("", 0) => None,
         ("", age_s) => {

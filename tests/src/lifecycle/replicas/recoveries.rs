@@ -262,6 +262,9 @@ impl Site {
             let replica = self.replica().with_context(|| view.to_string())?;
             let is_known = replica["role"] == role && (is_alone || replica["confirmed"] == true);
             ensure!(is_known, "it is not the {role}: {replica} {held}");
+            // A stopped VM raises no alert while it waits for the comparison, which precedes the reading of its role.
+            let plan = client.query(&format!("replica delete {VM} --dry-run"))?;
+            ensure!(!plan.to_string().contains("has not been read"), "{plan}");
             Ok(Some(true))
         })?;
         match outcome {
