@@ -155,10 +155,11 @@ impl ClusterState {
     /// Compares a VM's disks with its stored definition. A disk that has no file holds no data, and is ignored.
     fn disk_changes(&self, vm: &Vm, volume: VolumeId, listing: &VolumeListing) -> DiskChanges {
         let Some(defined) = listing.definitions.get(&vm.uuid()) else {
-            // Nobody may correct a replica's disks, so one whose files have all left must not keep its record.
+            // Nobody may correct a replica's disks, so one whose files have all left must not keep its record. A primary
+            // may have become the replica.
             let disks = vm.disks.iter().filter(|it| it.made && it.volume == volume);
             let has_left = self.level >= SAFE_DEFAULTS
-                && vm.is_replica()
+                && vm.replica.is_some()
                 && !disks.clone().any(|it| is_listed(it, volume, listing));
             let removed = disks.filter(|_| has_left);
             let label = self.volume_label(volume);
