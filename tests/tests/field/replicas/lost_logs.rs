@@ -192,7 +192,8 @@ async fn a_merged_file_stays_while_the_stored_definition_needs_it() -> anyhow::R
     let is_current = |text: &str| text.contains("newer") && !text.contains(r#""made": false"#);
     definition_when(&cluster, is_current).await?;
     cluster.arm("n1", "definition.before_write=error")?;
-    cluster.does("vm snapshot delete db newer").await?;
+    let delete = "-y --no-wait vm snapshot delete db newer";
+    cluster.does(delete).await?;
     let log = cluster.local.nodes[0].folder.join("clusterd.log");
     let is_tried = async || {
         let text = std::fs::read_to_string(&log)?;
