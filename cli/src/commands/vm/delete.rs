@@ -44,7 +44,7 @@ pub(super) async fn run(
         false if has_snapshots => ", its disks and its snapshots",
         false => " and its disks",
     };
-    // A team's user may not list replicas.
+    // This fails for a missing VM too.
     let request = ReplicaListRequest {
         vm: name.to_owned(),
     };
