@@ -90,7 +90,8 @@ async fn every_row_on_qemu(transport: &str) -> anyhow::Result<()> {
 }
 
 /// The failpoints of resizing, hot-plugging, filling and merging, which their own tests arm.
-const NOT_OF_A_CUTOVER: [&str; 7] = [
+const NOT_OF_A_CUTOVER: [&str; 8] = [
+    "definition.before_write",
     "agent.after_merge",
     "agent.before_spawn",
     "fill.before_step",
