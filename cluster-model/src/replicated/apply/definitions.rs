@@ -15,8 +15,8 @@ mod tests;
 use super::specs::bad;
 use super::{Applied, Entry, name_taken};
 use crate::SnapshotKind;
-use crate::feature_levels::SNAPSHOT_LAYOUTS;
 use crate::feature_levels::{FILE_RECORDS, PENDING_DISKS_FOLLOW, SNAPSHOT_MERGES, STORED_FACTS};
+use crate::feature_levels::{SAFE_DEFAULTS, SNAPSHOT_LAYOUTS};
 use crate::ids::{LogIndex, Name, VmId};
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
@@ -233,6 +233,9 @@ impl ClusterState {
             // The old name may pass to another VM, which the advised commands would then act on.
             let (old, new) = (before.name.as_str(), name.as_str());
             changed.held = changed.held.map(|it| with_vm_renamed(&it, old, new));
+        }
+        if self.level >= SAFE_DEFAULTS && before.name != *name {
+            self.rename_former_vm(&before.name, name);
         }
         let spoken_for: Vec<Disk> = changed.reserved_disks().cloned().collect();
         let mut given_back = not_among(before.reserved_disks(), &spoken_for);

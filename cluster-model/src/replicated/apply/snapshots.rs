@@ -43,9 +43,18 @@ impl Vm {
 }
 
 impl ClusterState {
-    /// The VM that has left this file, if it still has its name.
+    /// The VM that has left this file to be deleted, if it still exists.
     pub fn former_vm_of(&self, file: &crate::Leftover) -> Option<&Vm> {
         self.vm_named(&Name::new(file.of.trim_start_matches(OF_REPLICA)).ok()?)
+    }
+
+    /// Keeps [`ClusterState::former_vm_of`] right after a rename.
+    pub(super) fn rename_former_vm(&mut self, old: &Name, new: &Name) {
+        for file in self.leftovers.values_mut().filter(|it| !it.keep) {
+            if let Some(prefix @ ("" | OF_REPLICA)) = file.of.strip_suffix(old.as_str()) {
+                file.of = format!("{prefix}{new}");
+            }
+        }
     }
 
     pub(super) fn change_snapshots(

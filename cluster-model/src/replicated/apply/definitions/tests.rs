@@ -85,6 +85,21 @@ fn the_advice_of_a_hold_follows_a_rename() {
 }
 
 #[test]
+fn a_file_that_awaits_its_deletion_follows_a_rename() {
+    let (mut world, vm, id) = remembered(true);
+    world.settings(|it| it.trash_retention_s = 0);
+    world.done(snapshot(vm, SnapshotChange::Delete { snapshot: id }));
+    let mut rename = define(&world, vm, &["a"], |_| ());
+    if let Command::DefineVm { name: new, .. } = &mut rename {
+        *new = name("b");
+    }
+    world.done(rename);
+    let mut files = world.state.leftovers.values();
+    assert_ne!(files.len(), 0);
+    assert!(files.all(|it| world.state.former_vm_of(it).map(|it| it.id) == Some(vm)));
+}
+
+#[test]
 fn crash_leaves_changes_pending() {
     let (mut world, vm) = running();
     world.done(define(&world, vm, &["b"], |_| ()));
