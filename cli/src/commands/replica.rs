@@ -147,12 +147,7 @@ fn seconds(text: &str) -> Result<u32, ValueError> {
 fn space_bytes(text: &str) -> Result<u64, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "off" | "none" | "0" => Ok(0),
-        _ => match super::vm::parse_bytes(text)? {
-            0..0x10_0000 => Err(format!(
-                "{text} is less than 1MiB; give a unit, such as 500G"
-            )),
-            bytes => Ok(bytes),
-        },
+        _ => super::vm::parse_bytes(text),
     }
 }
 

@@ -22,6 +22,8 @@ use crate::replica::role_file;
 
 /// The VMs that the other cluster checks at a time.
 const CHECKS_MAX: usize = 8;
+/// A smaller limit stops the replication at once, so it is a number whose unit was left out.
+const SPACE_BYTES_MIN: u64 = 1 << 20;
 pub(super) const REPLICATED: (&str, fn(&Vm) -> bool) = ("replicated VM", |vm| vm.replica.is_some());
 
 fn change_of(
@@ -204,6 +206,11 @@ impl ReplicasService {
         let settings = change_of(request.sending, request.retention);
         if settings == ReplicaChange::default() {
             return Err(invalid("no setting is given"));
+        }
+        if let Some(bytes @ 1..SPACE_BYTES_MIN) = settings.space_bytes {
+            return Err(invalid(format!(
+                "a space limit of {bytes} bytes is less than 1 MiB; give a unit, such as 500G"
+            )));
         }
         let set = |vms: &[&Vm]| ReplicaCommand::Set {
             vms: vms.iter().map(|vm| vm.id).collect(),
