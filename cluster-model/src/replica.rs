@@ -22,6 +22,7 @@ pub(crate) mod tests;
 pub mod verification;
 
 pub use self::contacts::Contacts;
+pub(crate) use self::health::unverified;
 pub use self::health::{ReplicaState, overdue};
 pub use crate::replicated::command::replicas::{
     ReplicaChange, ReplicaCommand, ReplicaStep, SliceOutcome,

@@ -225,7 +225,7 @@ groups:
           runbook_url: file:///usr/share/doc/baton/docs/runbooks.md#batonvmbackupmissing
 
       - alert: BatonReplicaAtRisk
-        expr: max by (job, kind) (clusterd_alerts{kind=~"replica-overdue|replica-disputed|replica-mismatch"}) > 0
+        expr: max by (job, kind) (clusterd_alerts{kind=~"replica-overdue|replica-disputed|replica-mismatch|replica-unverified"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:

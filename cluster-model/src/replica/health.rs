@@ -7,6 +7,9 @@ use crate::text::{text, worded};
 /// A point may be this much older than two intervals, which allows for a migration or a restart.
 const PATIENCE_MS: u64 = 300_000;
 
+/// A verification may take this much longer than its period, which allows for a repair or a switch.
+const VERIFICATION_PATIENCE_MS: u64 = 3_600_000;
+
 /// The condition of a replica, as one site knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
@@ -79,6 +82,21 @@ pub fn overdue(state: &ClusterState, now_ms: u64) -> impl Iterator<Item = &Vm> {
     let late = state
         .replicated()
         .filter(move |(vm, it)| is_overdue(vm, it, now_ms));
+    late.map(|(vm, _)| vm)
+}
+
+/// The VMs whose points arrive, but whose verification does not keep its period.
+pub(crate) fn unverified(state: &ClusterState, now_ms: u64) -> impl Iterator<Item = &Vm> {
+    let late = state.replicated().filter(move |(vm, it)| {
+        let since_ms = (it.verification.verified_at_ms).unwrap_or(it.verification.began_at_ms);
+        let period_ms = 1_000 * u64::from(it.options.verify_period_s());
+        // After a recovery, there is no time until the comparison ends.
+        since_ms > 0
+            && it.peer_verifies
+            && vm.newest_point_at_ms().is_some()
+            && !is_overdue(vm, it, now_ms)
+            && now_ms.saturating_sub(since_ms) > period_ms + VERIFICATION_PATIENCE_MS
+    });
     late.map(|(vm, _)| vm)
 }
 

@@ -51,6 +51,7 @@ pub const KINDS: [&str; 53] = [
     "replica-disputed",
     "replica-mismatch",
     "replica-overdue",
+    "replica-unverified",
     "reports-unknown",
     "root-ends",
     "rule-violated",

@@ -16,7 +16,7 @@ use crate::text::worded;
 
 /// Lists the derived and recorded alerts that a reader sees, the most serious first.
 ///
-/// `now_ms` only decides which VMs an overdue backup concerns.
+/// `now_ms` only decides which VMs an overdue backup or verification concerns.
 pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec<ActiveAlert> {
     let mut alerts = of_nodes(state);
     alerts.extend(of_hardware(state));
@@ -24,6 +24,7 @@ pub fn for_reader(state: &ClusterState, reader: &dyn Reader, now_ms: u64) -> Vec
     alerts.extend(of_cluster(state, reader));
     alerts.extend(of_replicas(state));
     alerts.extend(of_mismatches(state));
+    alerts.extend(of_late_verifications(state, now_ms));
     // Recorded alerts precede the VM alerts, because an unresponsive volume explains why VMs wait.
     let stored = state.alerts.iter();
     alerts.extend(stored.filter_map(|it| recorded::describe(state, it, reader, now_ms)));
@@ -58,6 +59,15 @@ fn of_mismatches(state: &ClusterState) -> impl Iterator<Item = ActiveAlert> {
         };
         let says = format!("the disks of {name} did not match those in {cluster}, so earlier points are suspect; {next}");
         Some(ActiveAlert::new("replica-mismatch", &[Object::Vm(vm.id)], says))
+    })
+}
+
+/// The alerts for replicas that were not verified within their period.
+fn of_late_verifications(state: &ClusterState, now_ms: u64) -> impl Iterator<Item = ActiveAlert> {
+    crate::replica::unverified(state, now_ms).map(|vm| {
+        let name = &vm.name;
+        let says = format!("the replica of {name} was not verified within its period; to verify it now: clusterctl replica verify {name}");
+        ActiveAlert::new("replica-unverified", &[Object::Vm(vm.id)], says)
     })
 }
 

@@ -1,6 +1,7 @@
 //! The schedule of the verification, and the effects of its results.
 
 use super::sites::Sites;
+use crate::cluster::alert;
 use crate::feature_levels::REPLICAS;
 use crate::remote::{ReplicaRequest, ReplicaResponse, Response, SliceResult};
 use crate::replica::sender::{self, Duty};
@@ -76,6 +77,27 @@ fn slices_cover_every_disk_once_within_a_week() {
         }
     }
     assert_eq!(covered, sizes);
+}
+
+#[test]
+fn a_late_verification_raises_an_alert_at_both_sites() {
+    let alerts = |sites: &Sites| {
+        sites.worlds.each_ref().map(|world| {
+            let alerts = alert::for_reader(&world.state, &alert::Unrestricted, world.now_ms);
+            alerts.iter().any(|it| it.kind == "replica-unverified")
+        })
+    };
+    let mut sites = Sites::replicating();
+    for (days, is_late) in [(7, false), (1, true)] {
+        sites.advance(days * DAY_MS);
+        sites.cycle(0);
+        sites.exchange(0);
+        assert_eq!(alerts(&sites), [is_late; 2]);
+    }
+    while verification::is_due(&sites.worlds[0].state, sites.vm(0), sites.worlds[0].now_ms) {
+        sites.compare(0, false).unwrap();
+    }
+    assert_eq!(alerts(&sites), [false; 2]);
 }
 
 #[test]
