@@ -293,9 +293,5 @@ pub fn change(request_id: Option<String>, reason: &str) -> Change {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::QuorumChannel as Noted;
-
 #[cfg(test)]
 mod tests;

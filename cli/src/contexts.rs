@@ -234,9 +234,5 @@ impl ConnectionOptions {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::ConnectionOptions as Given;
-
 #[cfg(test)]
 mod tests;

@@ -344,10 +344,6 @@ pub fn confirm(yes: bool, question: &str) -> Result<bool, CliError> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::OutputOption as Asked;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -241,10 +241,6 @@ pub fn name_of(path: &Path) -> String {
     name.trim_matches('-').to_owned()
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{Destination as To, LocalImage as Local};
-
 #[cfg(test)]
 mod tests {
     use super::*;

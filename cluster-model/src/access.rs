@@ -34,10 +34,3 @@ pub use crate::replicated::trust::{
 
 #[cfg(test)]
 pub(crate) use proposals::tests::commands::every_command;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    AuditContext as Asked, CallerIdentity as Who, MemberStatus as Standing,
-    ProposalDenied as NotYours,
-};

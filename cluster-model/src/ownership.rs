@@ -12,7 +12,3 @@ pub use crate::replicated::state::fencing;
 
 /// The reason that an owner gives for aborting a late cutover. The leader recognizes it, also from older nodes.
 pub(crate) const CUTOVER_TIMED_OUT: &str = "the cutover timed out while the guest was paused";
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::node::permit;

@@ -43,9 +43,3 @@ pub(crate) use node_backend::observed_health;
 pub use operations::serve;
 pub use principal::Principal;
 pub use service::AdminService;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::soft_state as soft;
-#[doc(hidden)]
-pub use principal::Principal as Asker;

@@ -151,9 +151,3 @@ impl Agent {
         });
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::AgentContext as Means;
-#[doc(hidden)]
-pub use crate::member::{Handover, Measured, Measurements};

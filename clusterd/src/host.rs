@@ -134,9 +134,3 @@ impl Host {
         })
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{monitor_config as machine_file, storage_paths as ways};
-#[doc(hidden)]
-pub use crate::option_types::accel as qemu;

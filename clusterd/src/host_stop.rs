@@ -535,10 +535,6 @@ async fn undo(
     result
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::service::shutdown::of_host;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -179,7 +179,3 @@ impl web::Backend for Gateway {
             .collect()
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::option_types::{CertificateError, OwnCertificate};

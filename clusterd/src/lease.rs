@@ -43,7 +43,3 @@ pub(crate) mod thread;
 
 #[cfg(test)]
 mod tests;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::node_lease::{Lease, LeaseView};

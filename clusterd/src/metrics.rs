@@ -140,7 +140,3 @@ fn measure(node: &NodeHandle, soft: Option<&SoftState>, health: Option<&Observed
     }
     page
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::member::MetricsError;

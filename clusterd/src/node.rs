@@ -49,15 +49,3 @@ async fn run_to_completion<T: Send + 'static>(
         },
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::member::{
-    AskError, BeginError, Member, NewCluster, NewCluster as Founded, NodeError, NodeHandle,
-    OldVolume,
-};
-
-#[doc(hidden)]
-pub fn write_whole(path: &std::path::Path, content: &[u8]) -> std::io::Result<()> {
-    host_util::atomic_file::write(path, content, host_util::atomic_file::DEFAULT)
-}

@@ -13,9 +13,6 @@ use cluster_model::{HeldLease, LogIndex};
 use host_util::lock::MutexExt;
 use tokio::sync::watch;
 
-/// The released name, which users' log filters match.
-const LOG_TARGET: &str = "clusterd::lease::node_lease";
-
 /// The node's right to let guests run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseView {
@@ -144,7 +141,7 @@ impl Lease {
             if view.deadline_ns != 0 {
                 view.slack_ms = Some(slack_ns / 1_000_000);
                 if slack_ns == 0 {
-                    tracing::warn!(target: LOG_TARGET, "the lease had expired and is now renewed");
+                    tracing::warn!("the lease had expired and is now renewed");
                     metrics::counter!("clusterd_lease_expirations_total").increment(1);
                 }
             }

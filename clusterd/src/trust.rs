@@ -21,21 +21,3 @@ pub use rotation::{Prepared, prepare_rotation, report};
 pub fn new_id() -> Result<String, certificates::NoRandomness> {
     certificates::random::<10>().map(hex::encode)
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    AuthorizationLayer as Guard, Authorizer as Judge, CertificateStore as Keeper,
-    CertificateStoreError as KeeperError, Credential as Shown, NodeCertificates as Papers,
-    RenewalContext as Means, TlsClientSetup as Introduction, TlsConnection as Guest,
-    TlsListener as Door, authorize_peer as judge, local_connections as local_guests,
-};
-#[doc(hidden)]
-pub use crate::certificates::{
-    CertificateStore, CertificateStoreError, NoRandomness, NodeCertificates, RecoveryKey,
-    RecoveryKeyError, TlsClientSetup, authority, ephemeral, random,
-};
-#[doc(hidden)]
-pub use crate::net::{
-    AuthorizationLayer, Authorizer, Caller, Credential, TlsConnection, TlsListener, says_removed,
-};

@@ -216,7 +216,3 @@ fn body(node: &NodeHandle, id: uuid::Uuid, notification: &Notification) -> Strin
     });
     body.to_string()
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::option_types::WebhookConfig;

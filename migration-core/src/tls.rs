@@ -398,9 +398,5 @@ impl ExpectedSource {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::identity::IdentityError as DrawError;
-
 #[cfg(test)]
 mod tests;

@@ -32,7 +32,3 @@ pub struct Incoming {
     /// The addresses for migration connections. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::MonitorConfig as Told;

@@ -171,10 +171,6 @@ impl ConsoleWriter {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::ConsoleWriter as Typist;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -428,9 +428,3 @@ impl Drop for Gate {
         self.arm(1);
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::PauseReason as Standstill;
-#[doc(hidden)]
-pub use cluster_model::ownership::lease_deadline::EarlierLife;

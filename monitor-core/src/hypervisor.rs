@@ -285,7 +285,3 @@ pub struct GuestReport {
     /// The highest valid sequence number on the disk at boot.
     pub found_at_boot: u64,
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::HypervisorReport as Tidings;

@@ -365,13 +365,5 @@ fn random_nonce() -> u64 {
     RandomState::new().hash_one((std::process::id(), clock::boottime_ns())) | 1
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    actions::ActionError as WishError, events::EventChannels as Happenings,
-    lease::CallRejected as NotForUs, snapshots::ActiveSnapshot as KeptSnapshot,
-    snapshots::SnapshotError as KeepError,
-};
-
 #[cfg(test)]
 mod tests;

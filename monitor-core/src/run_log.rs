@@ -274,10 +274,6 @@ fn words(file: &File, first: u64, count: u64) -> io::Result<Vec<u64>> {
         .collect())
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::RunInterval as Spell;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -40,7 +40,3 @@ const _: () = {
             <= boot::start::IDENTITY_MAP_BYTES_MAX
     );
 };
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::builtin_driver::{self as driver, platform, start};

@@ -145,12 +145,6 @@ pub(crate) fn current_measures(measures: &[Measure]) -> Vec<Measure> {
     with_threads(measures, WIDE_THREAD.get().map(String::as_str))
 }
 
-/// The released name of `current_measures`.
-#[doc(hidden)]
-pub fn as_they_hold(measures: &[Measure]) -> Vec<Measure> {
-    current_measures(measures)
-}
-
 fn with_threads(measures: &[Measure], wide_thread: Option<&str>) -> Vec<Measure> {
     let mut measures = measures.to_vec();
     if let Some(why) = wide_thread
@@ -223,10 +217,6 @@ fn measure<T, E: std::fmt::Display>(
         },
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::rdma_devices::RdmaDevices as Cards;
 
 #[cfg(test)]
 mod tests {

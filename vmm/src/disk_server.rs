@@ -305,7 +305,3 @@ impl Disk for ServedDisk {
         self.disk.probe_fence().await
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::RequestGate as Asking;

@@ -363,10 +363,6 @@ pub(crate) async fn open_disks_on(
     Ok(disks)
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::VolumeFiles as OtherFiles;
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;

@@ -150,7 +150,3 @@ pub(crate) fn send(control: &Path, name: &str, file: &File) -> io::Result<()> {
     sendmsg(&connection, &name, &mut beside, SendFlags::NOSIGNAL)?;
     connection.read_to_end(&mut Vec::new()).map(drop)
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::PassedFiles as Handed;

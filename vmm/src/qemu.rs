@@ -413,7 +413,3 @@ impl Hypervisor for QemuDriver {
         confine::current_measures(&self.measures)
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::{nvram, qemu_process as child};

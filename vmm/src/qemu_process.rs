@@ -401,7 +401,3 @@ impl Starter<'_> {
         Ok(file)
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{PreparedQemu as Started, PreparedTpm as StartedTpm};

@@ -37,10 +37,6 @@ pub fn asked(control: &Path, vm: VmId, vcpus: u32) -> Result<Option<Arc<RunLog>>
     RunLog::asked(control, vm, vcpus, map)
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::RunInterval as Spell;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -212,12 +212,6 @@ impl ValidatedSpec {
         &self.macs
     }
 
-    /// The former name of [`ValidatedSpec::monitor_config`].
-    #[doc(hidden)]
-    pub fn told(&self) -> MonitorConfig {
-        self.monitor_config()
-    }
-
     /// Returns the hypervisor-independent part of the configuration.
     pub fn monitor_config(&self) -> MonitorConfig {
         let incoming = self.file.incoming.as_ref().zip(self.ticket);

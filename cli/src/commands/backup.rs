@@ -451,7 +451,3 @@ async fn prune(
     let ended = operations::wait(&mut connection, started, operations::timeout(c)).await?;
     c.print(&backups, format!("✔ {}", ended.summary))
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{LocationArgs as Place, RetentionArgs as Keep};

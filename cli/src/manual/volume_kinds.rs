@@ -37,7 +37,7 @@ const FEATURES: [(&str, Feature); 7] = [
     }),
     ("Needs credentials", |it, _| it.has_account),
     ("I/O passes through the storage broker", |it, _| {
-        it.is_brokered || it.has_account
+        it.needs_broker
     }),
 ];
 

@@ -10,7 +10,7 @@ mod ceph;
 mod derived;
 mod recorded;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use crate::ids::{NodeId, VolumeId};
 use crate::replicated::command::Command;
 use crate::replicated::event::{AlertKind, counted};
 use crate::replicated::state::{ClusterState, Liveness, Node, NodeRole, Volume};
-use crate::scheduling::damper::{CHANGES_MAX, Condition, Damper};
+use crate::scheduling::damper::{Condition, Damper};
 use crate::scheduling::fleet::Observed;
 use crate::scheduling::health::{Need, unmet};
 
@@ -40,17 +40,6 @@ const DISK_FULL_PERMILLE: u16 = 900;
 const DISK_ROOM_PERMILLE: u16 = 850;
 /// Backups may fail for this long without an alert, which allows for a server restart.
 const BACKUPS_PATIENCE_MS: u64 = 3_600_000;
-
-/// An [`ActiveAlert`] without its objects and role, as earlier releases list it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AlertDescription {
-    /// The stable name of the alert's kind.
-    pub kind: &'static str,
-    /// The start time in ms since the Unix epoch, or 0 if it was not recorded.
-    pub since_ms: u64,
-    /// The message.
-    pub says: String,
-}
 
 struct AlertEvaluator<'s> {
     state: &'s ClusterState,
@@ -434,35 +423,4 @@ impl AlertEvaluator<'_> {
             ),
         }
     }
-}
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::AlertDescription as Shown;
-
-/// Lists all derived and recorded alerts, the most serious first.
-#[doc(hidden)]
-pub fn of_state(state: &ClusterState) -> Vec<AlertDescription> {
-    let describe = |alert: ActiveAlert| AlertDescription {
-        kind: alert.kind,
-        since_ms: alert.since_ms,
-        says: alert.says,
-    };
-    let alerts = for_reader(state, &Unrestricted, 0);
-    alerts.into_iter().map(describe).collect()
-}
-
-/// Returns the commands that raise and clear alerts at once, without damping.
-#[doc(hidden)]
-pub fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
-    let change = |(kind, condition): (AlertKind, Condition)| {
-        let says = match (condition, state.alerts.iter().any(|it| it.kind == kind)) {
-            (Condition::Holds(says), false) => Some(says),
-            (Condition::Absent | Condition::Obsolete, true) => None,
-            _ => return None,
-        };
-        Some(Command::SetAlert { kind, says })
-    };
-    let conditions = conditions(state, observed, now_ms).into_iter();
-    conditions.filter_map(change).take(CHANGES_MAX).collect()
 }

@@ -186,13 +186,6 @@ pub fn check_recovery(
     Ok(())
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    RecoveryNode as Heir, RecoveryRefusal as NotAlone, UnknownTokens as Unheard,
-    check_recovery as may_go_on,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

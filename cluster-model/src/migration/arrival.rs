@@ -61,10 +61,6 @@ impl ClusterState {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::ArrivalRefusal as NoArrival;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -266,7 +266,3 @@ fn kill(monitor: &MonitorView, why: &str) -> Act {
         why: why.to_owned(),
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{FlowObservation as Learnt, MonitorActivity as Attends, NodeObservation as Sight};

@@ -182,9 +182,5 @@ impl OpStart {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{FlowContext as Seen, WaitReason as Waits};
-
 #[cfg(test)]
 mod tests;

@@ -296,10 +296,6 @@ impl std::fmt::Display for Event {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::InvalidTransition as NotNow;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -84,7 +84,3 @@ pub enum LeaseRefusal {
         owed: u64,
     },
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::LeaseReview as Look;

@@ -282,10 +282,6 @@ impl LeaseDeadline {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{LeaseDeadline as Fuse, StaleIncarnation as EarlierLife};
-
 #[cfg(test)]
 mod tests {
     use super::permit::{Expected, Offered};

@@ -53,10 +53,6 @@ pub fn dog(machines: bool, safe: bool) -> WatchdogState {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::WatchdogState as Dog;
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

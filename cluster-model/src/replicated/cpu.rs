@@ -364,9 +364,5 @@ impl TryFrom<String> for CpuFeatures {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::InvalidCpuFeatures as NoFeatures;
-
 #[cfg(test)]
 mod tests;

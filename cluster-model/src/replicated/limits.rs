@@ -446,7 +446,3 @@ pub fn check_labels(labels: &Labels) -> Result<(), OutOfLimits> {
         }),
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::VmDimensions as Measures;

@@ -454,14 +454,6 @@ impl ClusterState {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    MaintenanceState as Duty, OneShotPowerAction as Pressed, PostCopySource as Remainder,
-    PowerAction as Wish, PowerRequests as Wishes, QemuConfig as Pc, SnapshotKind as Keeps,
-    StoredReply as Answered,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,12 +32,6 @@ pub const MOVES_OF_NODE_MAX: usize = 16;
 /// At level *low*, a move must leave its source this much busier than its destination, in thousandths.
 pub const HYSTERESIS_PERMILLE: u16 = 50;
 
-// Parameters of earlier releases, which no longer have an effect.
-#[doc(hidden)]
-pub const COST_PER_GAIN_MAX: u16 = 2;
-#[doc(hidden)]
-pub const OVER_MEAN_PERMILLE: u16 = 50;
-
 /// A node's utilization, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
@@ -126,7 +120,3 @@ pub fn plan_at_most(
         moves: balancer.into_moves(),
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::UnmovedVm as LeftAlone;

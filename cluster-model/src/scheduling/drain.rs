@@ -466,7 +466,3 @@ fn migrate(mut present: Fleet<'_>, drains: &[&Drain]) -> Vec<Command> {
     }
     commands
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::PlannedVm as PlannedMachine;

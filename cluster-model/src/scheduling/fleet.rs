@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::item::{Allocation, VmDemand};
 use self::occupancy::Occupancy;
-use crate::ids::{Name, NodeId, VmId, VolumeId};
-use crate::replicated::state::{ClusterState, HugePages, Node, Rule, Vm};
+use crate::ids::{NodeId, VmId, VolumeId};
+use crate::replicated::state::{ClusterState, HugePages, Node, Vm};
 pub use crate::scheduling::observed::{NodeLoad, Observed, Reported};
 
 /// Selects the migrations that reserve capacity at their destinations.
@@ -330,11 +330,6 @@ impl<'s> Fleet<'s> {
     /// Whether the VM has a migration that counts, or the plan moves it.
     pub fn is_moving(&self, vm: VmId) -> bool {
         self.coming.contains_key(&vm)
-    }
-
-    /// The rules that apply to a VM.
-    pub fn rules_of(&self, vm: VmId) -> &[(&'s Name, &'s Rule)] {
-        self.rules.named(vm)
     }
 
     /// The CPU demand of a node's VMs, in thousandths of its CPUs; 0 if it reported none.

@@ -205,13 +205,6 @@ impl PlacementError {
         refusals(&self.considered, |rejection| rejection.in_words(state))
     }
 
-    /// Whether room alone is missing on some node: it may come back.
-    pub fn for_want_of_room(&self) -> bool {
-        self.considered
-            .iter()
-            .any(|(_, rejection)| matches!(rejection, Rejection::NoRoom { .. }))
-    }
-
     /// Records the refusals as the inputs of a decision.
     pub fn why(&self, rule: &str, fleet: &Fleet<'_>) -> Why {
         let mut why = Why::rule(rule);
@@ -336,9 +329,3 @@ pub fn best_node_along(
         }),
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::PlacementError as NoPlace;
-#[doc(hidden)]
-pub use crate::replicated::rules::{placement::told_of_cpu, requirements::takes_machines};

@@ -5,7 +5,3 @@
 pub mod redirects;
 #[cfg(test)]
 mod tests;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::scheduling::ladder::{Ladder as Paths, PATIENCE_MS};

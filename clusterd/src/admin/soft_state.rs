@@ -149,7 +149,3 @@ impl SoftState {
         (!said.is_empty()).then_some(said)
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{NodeSoftState as SoftNode, SoftState as Soft};

@@ -423,10 +423,6 @@ pub fn identity(cluster: &str, node: NodeId, role: NodeRole) -> Identity {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::IntermediateCa as Above;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -249,10 +249,6 @@ fn file_system(magic: u32) -> (String, bool, bool) {
     (name.to_owned(), in_memory, remote)
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::DiskSpace as Room;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,3 @@ impl Confiner {
         }
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::option_types::{BROKER_UIDS, MONITOR_UIDS, UidRange};

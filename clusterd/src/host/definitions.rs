@@ -17,9 +17,6 @@ use serde::{Deserialize, Serialize};
 use super::broker::Broker;
 use super::volume_files::{VolumeFiles, is_transient};
 
-/// The released name, which users' log filters match.
-const LOG_TARGET: &str = "clusterd::admin::volumes::definition_files";
-
 const DIRECTORY: &str = ".baton-vms";
 
 /// The time limit for reading the records of one VM, which delays its start as a claim does.
@@ -65,7 +62,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
         Ok(Ok(stored)) => Ok(Some(stored)),
         // The error's text could quote cloud-init secrets.
         Ok(Err(_)) => {
-            tracing::warn!(target: LOG_TARGET, file = path, "cannot parse a VM definition or file record");
+            tracing::warn!(file = path, "cannot parse a VM definition or file record");
             Ok(None)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

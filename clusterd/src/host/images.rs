@@ -89,7 +89,3 @@ pub async fn give_up_stranded(me: NodeId, log: Log, carried: ImageImports) {
         }
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{ImageImports as Carried, ImportGuard as Carrying};

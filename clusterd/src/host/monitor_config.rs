@@ -399,10 +399,6 @@ pub fn tap_name(token: Token, number: usize) -> String {
     format!("bt{}n{number}", token.0)
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::HostContext as Place;
-
 #[cfg(test)]
 mod tests {
     use super::*;

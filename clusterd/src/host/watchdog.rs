@@ -449,10 +449,6 @@ pub async fn keep(me: NodeId, log: Log, host: Host, lease: Lease) {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::watchdog_device::{check, is_software};
-
 #[cfg(test)]
 mod tests {
     use super::*;

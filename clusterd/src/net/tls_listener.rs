@@ -27,9 +27,6 @@ use super::dispatch::{Dispatch, TrustedProxies};
 use super::{Breakable, Caller, Credential};
 use crate::certificates::CertificateStore;
 
-/// The released name, which users' log filters match.
-const LOG_TARGET: &str = "clusterd::trust::tls_listener";
-
 /// Concurrent handshakes from addresses other than the nodes'. Each costs a descriptor and a few kilobytes.
 const HANDSHAKES_MAX: usize = 256;
 /// A node opens about ten connections to another at once.
@@ -188,7 +185,7 @@ impl TlsListener {
             let (stream, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot accept a connection");
+                    tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -216,7 +213,7 @@ impl TlsListener {
                     Err(error) => {
                         metrics::counter!("clusterd_connections_refused_total", "reason" => "tls")
                             .increment(1);
-                        tracing::debug!(target: LOG_TARGET, %from, %error, "refused a connection");
+                        tracing::debug!(%from, %error, "refused a connection");
                     }
                 }
             });

@@ -110,7 +110,3 @@ pub(super) async fn switch_to_rdma(
 ) -> io::Result<(BoxStream, bool)> {
     match devices.0 {}
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::DeviceList as Found;

@@ -272,10 +272,6 @@ pub(crate) fn write_all_at(file: &File, data: &[u8], offset: u64) -> io::Result<
     file.write_all_at(&aligned_copy(data), offset)
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{DeviceInfo as Facts, inspect as look};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -425,9 +425,5 @@ pub(crate) fn check_range(offset: u64, length: u64, size_bytes: u64) -> Result<(
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use {self::StorageRoutes as Ways, crate::watched};
-
 #[cfg(test)]
 mod tests;

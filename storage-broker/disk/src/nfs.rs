@@ -23,7 +23,3 @@ pub use client::{Attributes, CommitReply, FileHandle, NfsClient, NfsError, Write
 pub use connection::{CallError, Connection, Credential, IN_FLIGHT_MAX};
 pub use mount::{MountError, mount};
 pub use nfs3_types::nfs3::{nfsstat3 as Status, stable_how as Stable};
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::xdr;

@@ -94,10 +94,3 @@ fn entries(table: &[u8]) -> impl Iterator<Item = Entry> + '_ {
     let numbers = table.as_chunks().0.iter();
     numbers.map(|number| Entry::from_number(u64::from_le_bytes(*number)))
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    cow_disk::CowDisk as KeepingDisk, cow_disk::WritePause as StandStill,
-    view::SnapshotLayer as Through, writer::SnapshotWriter as Kept,
-};

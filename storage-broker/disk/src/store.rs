@@ -454,10 +454,6 @@ fn check_existing(
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{ConnectionPair as Sides, DiskToDelete as Doomed, backups::StoredBackup as Kept};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -422,9 +422,5 @@ impl Disk for WatchedDisk {
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::DirtyBitmap as Written;
-
 #[cfg(test)]
 mod tests;

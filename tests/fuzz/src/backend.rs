@@ -12,10 +12,12 @@ use clusterd::admin::{
     Wanted,
 };
 use clusterd::backup::Backups;
+use clusterd::certificates::{NodeCertificates, RecoveryKey};
 use clusterd::host::broker::Broker;
-use clusterd::node::{NewCluster, OldVolume};
+use clusterd::member::{NewCluster, OldVolume};
+use clusterd::net::{Caller, Credential};
 use clusterd::raft::RaftStatus;
-use clusterd::trust::{Caller, Credential, NodeCertificates, Prepared, RecoveryKey};
+use clusterd::trust::Prepared;
 use proto::admin::admin_server::Admin;
 use proto::admin::{
     BalanceStatusRequest, LeaseListRequest, MigrationListRequest, NodeCheckReply,
@@ -124,7 +126,7 @@ impl Backend for MemoryBackend {
         Err(BackendError::InCluster("c".into()))
     }
 
-    fn node(&self) -> Result<clusterd::node::NodeHandle, BackendError> {
+    fn node(&self) -> Result<clusterd::member::NodeHandle, BackendError> {
         Err(BackendError::Failed("there is no broker".into()))
     }
 

@@ -302,7 +302,7 @@ impl World {
                     listing.files.insert(disk.path.clone(), listed);
                 }
             }
-            self.ask_for(state.compare_volume(volume, &listing));
+            self.ask_for(state.compare_volume(volume, &listing, &Default::default()));
         }
     }
 

@@ -262,12 +262,6 @@ impl Vcpu {
         }
     }
 
-    /// The released name of `notify_paused`.
-    #[doc(hidden)]
-    pub fn tell_of_pause(&self) {
-        self.notify_paused();
-    }
-
     /// Returns whether the vCPU has halted with interrupts off, or was never started.
     pub fn is_halted_for_good(&self) -> bool {
         match self {

@@ -320,12 +320,6 @@ impl MachineEvents {
         self.first().clone()
     }
 
-    /// The released name of `pending`.
-    #[doc(hidden)]
-    pub fn said(&self) -> Option<MachineEvent> {
-        self.pending()
-    }
-
     /// Restores the pending event of a migrated VM.
     pub fn restore(&self, said: Option<MachineEvent>) {
         if said.is_some() {
@@ -383,10 +377,6 @@ impl fmt::Debug for DeviceContext {
         f.debug_struct("DeviceContext").finish_non_exhaustive()
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::WaitOutcome as Waited;
 
 #[cfg(test)]
 mod tests {

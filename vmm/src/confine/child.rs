@@ -272,7 +272,3 @@ impl Launch {
         Ok(measures)
     }
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::ConfinedChild as Waiting;

@@ -349,7 +349,3 @@ fn answer_in(mut message: Value) -> Option<(u64, Reply)> {
 
 #[cfg(test)]
 mod tests;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{PendingCommand as Given, QmpMessage as Said};

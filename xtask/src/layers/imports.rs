@@ -30,21 +30,10 @@ pub fn resolve(modules: &BTreeMap<Module, String>) -> Imports {
         .map(|(module, text)| {
             (
                 module.clone(),
-                imports(module, &without_aliases(text))
-                    .into_iter()
-                    .map(resolved)
-                    .collect(),
+                imports(module, text).into_iter().map(resolved).collect(),
             )
         })
         .collect()
-}
-
-/// Removes hidden re-exports. They keep released paths alive, and the module does not depend on them.
-fn without_aliases(text: &str) -> String {
-    let mut parts = text.split("#[doc(hidden)]\npub use ");
-    let first = parts.next();
-    let others = parts.filter_map(|part| Some(part.split_once(';')?.1));
-    first.into_iter().chain(others).collect()
 }
 
 /// For each module, the absolute path behind each name that it re-exports.

@@ -14,20 +14,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "what chaos holds late freezes against; the monitor compares its own bound with the smallest one as it is compiled",
     ),
     (
-        "for_want_of_room",
-        "public in release 3007003; the planner now reports why a VM has no place",
-    ),
-    (
-        "compare_volume",
-        "public in release 06f013d; the daemon also passes the records of files",
-    ),
-    (
-        "rules_of",
-        "public in release 3007003; the planners use the fleet's occupancy",
-    ),
-    (
         "tolerates_one_loss",
-        "`assess` without the quorum, for the simulation and the oracle; public in release 3007003",
+        "`assess` without the quorum, for the simulation and the oracle",
     ),
     (
         "without",
@@ -54,8 +42,6 @@ fn production() -> Sources {
 /// Strips trailing tests, comments and attributes from a source file.
 fn code(text: &str) -> String {
     super::without_tests(text)
-        // A hidden function only keeps a released name alive.
-        .replace("#[doc(hidden)]\npub fn ", "fn ")
         .lines()
         .map(|line| line.split("//").next().unwrap_or_default())
         .filter(|line| !line.trim_start().starts_with('#'))

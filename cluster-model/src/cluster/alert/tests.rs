@@ -11,6 +11,25 @@ use crate::testing::{World, hash, name};
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
+/// Lists all derived and recorded alerts, the most serious first.
+pub(crate) fn of_state(state: &ClusterState) -> Vec<ActiveAlert> {
+    for_reader(state, &Unrestricted, 0)
+}
+
+/// Returns the commands that raise and clear alerts at once, without damping.
+pub(crate) fn due(state: &ClusterState, observed: &Observed, now_ms: u64) -> Vec<Command> {
+    let change = |(kind, condition): (AlertKind, Condition)| {
+        let says = match (condition, state.alerts.iter().any(|it| it.kind == kind)) {
+            (Condition::Holds(says), false) => Some(says),
+            (Condition::Absent | Condition::Obsolete, true) => None,
+            _ => return None,
+        };
+        Some(Command::SetAlert { kind, says })
+    };
+    let conditions = conditions(state, observed, now_ms).into_iter();
+    conditions.filter_map(change).collect()
+}
+
 /// Returns the volume of a new three-node cluster.
 fn shared() -> VolumeId {
     World::new(3, 64).volume()
@@ -263,7 +282,7 @@ fn a_volume_of_removed_nodes_gets_advice_instead_of_a_silence_alert() {
     world.done(Command::RemoveNode { node });
     assert_eq!(look(&mut world, &heard(&[]), 0), [""; 0]);
     let shown = of_state(&world.state);
-    let advises = |it: &AlertDescription| it.says.contains("clusterctl volume add shared");
+    let advises = |it: &ActiveAlert| it.says.contains("clusterctl volume add shared");
     assert!(shown.iter().any(advises), "{shown:?}");
 }
 

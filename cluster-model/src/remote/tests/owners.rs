@@ -235,7 +235,7 @@ fn the_alert_for_a_move_to_a_removed_remote_is_worded() {
     stall(&mut scene);
     let (name, force) = (name("b"), true);
     scene.a.done(RemoteCommand::Remove { name, force }.into());
-    let alerts = crate::cluster::alert::of_state(&scene.a.state);
+    let alerts = crate::cluster::alert::tests::of_state(&scene.a.state);
     let alert = alerts.iter().find(|it| it.kind == "move-unfinished");
     let says = &alert.unwrap().says;
     assert!(says.contains("was removed"), "{says}");

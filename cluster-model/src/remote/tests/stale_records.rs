@@ -99,7 +99,10 @@ fn a_take_back_keeps_snapshot_files_and_adopts_a_larger_disk() {
         files: [("web.raw".into(), (8 << 20, a.token(scene.web)))].into(),
         ..VolumeListing::default()
     };
-    a.done(a.state.compare_volume(a.volume(), &listing));
+    a.done(
+        a.state
+            .compare_volume(a.volume(), &listing, &Default::default()),
+    );
     let vm = a.vm(scene.web);
     assert!(vm.stale.is_none() && vm.disks[0].size_bytes == 8 << 20);
 }
@@ -138,7 +141,7 @@ fn a_source_without_the_vm_reports_no_duplicate() {
         scene.exchange();
         let state = &scene.a.state;
         assert!(state.vms.is_empty() && state.remotes.exports.is_empty());
-        let alerts = alert::of_state(state);
+        let alerts = alert::tests::of_state(state);
         assert!(alerts.iter().all(|it| it.kind != "move-unfinished"));
         assert!(state.leftovers.values().all(|left| left.keep));
     }

@@ -64,7 +64,11 @@ impl Volume {
             assert!(report.level() <= world.state.level, "{report:?}");
             world.done(report);
         }
-        world.done(world.state.compare_volume(world.volume(), &self.listing));
+        world.done(
+            world
+                .state
+                .compare_volume(world.volume(), &self.listing, &Default::default()),
+        );
     }
 
     fn restore(&self, world: &mut World, backup: &ClusterState) {

@@ -298,9 +298,3 @@ pub fn may_run(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), Rejecti
 pub fn forbidding_rule<'s>(state: &'s ClusterState, vm: &Vm, node: NodeId) -> Option<&'s Name> {
     affinity::forbidding(state, vm, node, true)
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub fn told_of_cpu(state: &ClusterState, vm: &Vm, node: &Node) -> (CpuFeatures, Option<String>) {
-    guest_cpu_features(state, vm, node)
-}

@@ -240,12 +240,6 @@ pub(crate) fn snapshots_can_follow(state: &ClusterState, along: &Vm) -> Result<(
     }
 }
 
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub fn takes_machines(node: &Node) -> Result<(), Rejection> {
-    check_accepts_vms(node)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

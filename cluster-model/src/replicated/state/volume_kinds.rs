@@ -109,9 +109,8 @@ pub struct Capabilities {
     pub can_redirect: bool,
     /// Paired clusters can share it, so it records the cluster that owns each VM.
     pub can_share: bool,
-    /// The released name of [`VolumeKind::has_lun_server`]. It is false for shares and pools.
-    #[doc(hidden)]
-    pub is_brokered: bool,
+    /// The storage broker performs the I/O.
+    pub needs_broker: bool,
     /// Each host's storage broker signs in with an [`Account`](super::Account), and performs the I/O.
     pub has_account: bool,
 }
@@ -127,7 +126,7 @@ impl Capabilities {
             // The coordinator must be able to evict the node, whose kernel may still have writes queued.
             can_redirect: is_nfs || (kind.needs_broker() && fence.is_enforced()),
             can_share: is_nfs || kind.has_account(),
-            is_brokered: kind.has_lun_server(),
+            needs_broker: kind.needs_broker(),
             has_account: kind.has_account(),
         }
     }
@@ -184,16 +183,11 @@ mod tests {
                 checks_tokens: expected.contains("tokens"),
                 can_redirect: kind == VolumeKind::Nfs,
                 can_share: expected.contains("share"),
-                is_brokered: expected.contains("lun"),
+                needs_broker: expected.contains("lun") || expected.contains("account"),
                 has_account: expected.contains("account"),
             };
             assert_eq!(VolumeKind::of(url), kind, "{url}");
             assert_eq!(Capabilities::of(url, FenceClass::None), expected, "{url}");
-            assert_eq!(
-                kind.needs_broker(),
-                expected.is_brokered || expected.has_account,
-                "{url}"
-            );
             let fenced = Capabilities::of(url, FenceClass::Reservation);
             assert_eq!(fenced.can_redirect, expected.checks_tokens, "{url}");
         }

@@ -24,17 +24,11 @@ impl Tracked<'_> {
     }
 }
 
-#[derive(Clone, Debug, Default)]
-struct List<'s> {
-    positions: Vec<usize>,
-    named: Vec<(&'s Name, &'s Rule)>,
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct Occupancy<'s> {
     rules: Vec<Tracked<'s>>,
-    /// The rules of each VM that has any, after an empty list.
-    lists: Vec<List<'s>>,
+    /// The positions in `rules` for each VM that has any, after an empty list.
+    lists: Vec<Vec<usize>>,
     list_of: BTreeMap<VmId, usize>,
     domains: Vec<usize>,
 }
@@ -43,7 +37,7 @@ impl<'s> Occupancy<'s> {
     pub(super) fn new(state: &'s ClusterState, hosts: &[Host<'_>]) -> Occupancy<'s> {
         let mut occupancy = Occupancy {
             rules: Vec::new(),
-            lists: vec![List::default()],
+            lists: vec![Vec::new()],
             list_of: BTreeMap::new(),
             domains: hosts.iter().map(|host| host.domain).collect(),
         };
@@ -67,11 +61,10 @@ impl<'s> Occupancy<'s> {
             for vm in members(state, &terms) {
                 let lists = &mut occupancy.lists;
                 let list = *occupancy.list_of.entry(vm).or_insert_with(|| {
-                    lists.push(List::default());
+                    lists.push(Vec::new());
                     lists.len() - 1
                 });
-                lists[list].positions.push(position);
-                lists[list].named.push((name, rule));
+                lists[list].push(position);
             }
         }
         occupancy
@@ -81,12 +74,8 @@ impl<'s> Occupancy<'s> {
         self.list_of.get(&vm).copied().unwrap_or(0)
     }
 
-    pub(super) fn named(&self, vm: VmId) -> &[(&'s Name, &'s Rule)] {
-        &self.lists[self.list_of(vm)].named
-    }
-
     fn of(&self, list: usize) -> impl Iterator<Item = &Tracked<'s>> {
-        self.lists[list].positions.iter().map(|at| &self.rules[*at])
+        self.lists[list].iter().map(|at| &self.rules[*at])
     }
 
     fn place(&self, effect: RuleEffect, host: usize) -> usize {
@@ -102,7 +91,7 @@ impl<'s> Occupancy<'s> {
         host: usize,
         which: impl Fn(RuleEffect) -> bool,
     ) {
-        for &at in &self.lists[item.rules].positions {
+        for &at in &self.lists[item.rules] {
             let effect = self.rules[at].effect;
             if effect != RuleEffect::Nodes && which(effect) {
                 let place = self.place(effect, host);
@@ -117,7 +106,7 @@ impl<'s> Occupancy<'s> {
         host: usize,
         which: impl Fn(RuleEffect) -> bool,
     ) {
-        for &at in &self.lists[item.rules].positions {
+        for &at in &self.lists[item.rules] {
             let effect = self.rules[at].effect;
             if which(effect) {
                 let place = self.place(effect, host);
@@ -190,7 +179,7 @@ impl<'s> Fleet<'s> {
         &self,
         item: &VmDemand<'_>,
     ) -> impl Iterator<Item = usize> + use<'_, 's> {
-        let positions = self.rules.lists[item.rules].positions.iter().copied();
+        let positions = self.rules.lists[item.rules].iter().copied();
         positions.filter(|at| {
             let rule = &self.rules.rules[*at];
             !rule.soft && rule.effect != RuleEffect::Nodes

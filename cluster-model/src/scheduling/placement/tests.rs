@@ -302,7 +302,10 @@ fn a_plan_does_not_promise_the_same_room_twice() {
     assert!(best_node_in(&fleet, world.vm(one), &BTreeSet::new()).is_ok());
     fleet.promise_start(world.vm(one), NodeId(1));
     let no_place = best_node_in(&fleet, world.vm(other), &BTreeSet::new()).expect_err("no room");
-    assert!(no_place.for_want_of_room());
+    assert!(matches!(
+        no_place.considered[..],
+        [(_, Rejection::NoRoom { .. })]
+    ));
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn its_failure_is_simulated_and_needs_capacity() {
 #[test]
 fn its_alert_counts_the_vms() {
     for (is_alive, kind) in [(true, "node-isolated"), (false, "node-lost")] {
-        let alerts = alert::of_state(&isolated(is_alive).0.state);
+        let alerts = alert::tests::of_state(&isolated(is_alive).0.state);
         assert_eq!(alerts.iter().map(|it| it.kind).collect::<Vec<_>>(), [kind]);
         assert!(alerts[0].says.contains("2 VMs"), "{alerts:?}");
     }

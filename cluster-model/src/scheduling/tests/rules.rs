@@ -25,7 +25,8 @@ fn an_affinity_group_is_drained_and_fails_back_as_a_unit() {
     assert!(
         asked(None).is_ok_and(|found| found.choice.node == N2 && found.followers == [group[1]])
     );
-    assert!(asked(Some(N1)).is_err_and(|error| error.for_want_of_room()));
+    let mut refusals = asked(Some(N1)).err().unwrap().considered.into_iter();
+    assert!(refusals.any(|it| matches!(it.1, crate::Rejection::NoRoom { .. })));
     world.drain(&[N3]);
     world.settle();
     assert_eq!(group.map(|vm| world.node_of(vm)), [Some(N2); 2]);

@@ -19,9 +19,6 @@ use crate::replicated::state::{
 };
 use crate::scheduling::fleet::{NodeLoad, Observed};
 use crate::scheduling::health::volumes_of;
-use crate::scheduling::ladder::Ladder;
-#[doc(hidden)]
-pub use crate::scheduling::ladder::REDIRECTED_MS;
 
 /// The time that a path must be down, while another node's is up, before it is redirected. Nodes lose and regain a slow
 /// or stalled server at different moments, and redirecting then would break connections that are only waiting.
@@ -69,7 +66,6 @@ pub struct Redirects {
     open_ms: BTreeMap<StoragePath, u64>,
     /// The time of the last return to each direct path, and the number of relapses.
     back_ms: BTreeMap<StoragePath, (u64, u32)>,
-    ladder: Ladder,
 }
 
 impl Redirects {
@@ -176,23 +172,6 @@ impl Redirects {
             Some(before) => why.with("before", state.node_label(before)),
         };
         Some(to(Some(best), why))
-    }
-
-    /// Returns the migrations that [`Ladder::look`] would, if all redirected I/O worked.
-    #[doc(hidden)]
-    pub fn leave(
-        &mut self,
-        state: &ClusterState,
-        observed: &Observed,
-        steady_ms: u64,
-    ) -> Vec<Command> {
-        let mut observed = observed.clone();
-        for (node, load) in &mut observed.nodes {
-            load.served.extend(state.vms.ids_owned_by(*node));
-        }
-        let mut commands = self.ladder.look(state, &observed, steady_ms);
-        commands.retain(|it| matches!(it, Command::QueueMigration { .. }));
-        commands
     }
 }
 

@@ -7,7 +7,9 @@ use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::{FenceClass, OwnershipCause};
 use crate::scheduling::fleet::{NodeLoad, Observed};
-use crate::scheduling::ladder::{REDIRECTED_PATIENCE_MS, has_no_other_host, moves_failed_start};
+use crate::scheduling::ladder::{
+    Ladder, PATIENCE_MS, REDIRECTED_PATIENCE_MS, has_no_other_host, moves_failed_start,
+};
 use crate::testing::World;
 
 const S: NodeId = NodeId(1);
@@ -41,33 +43,33 @@ fn vms_leave_a_cut_off_node_after_a_delay() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
     world.running("b", 64, NodeId(2));
-    let mut paths = Paths::default();
-    assert_eq!(paths.look(&world.state, &heard(&[1]), 0), Vec::new());
+    let mut ladder = Ladder::default();
+    assert_eq!(ladder.look(&world.state, &heard(&[1]), 0), Vec::new());
     let almost = PATIENCE_MS - 1;
-    assert_eq!(paths.look(&world.state, &heard(&[1]), almost), Vec::new());
-    let now = paths.look(&world.state, &heard(&[1]), PATIENCE_MS);
+    assert_eq!(ladder.look(&world.state, &heard(&[1]), almost), Vec::new());
+    let now = ladder.look(&world.state, &heard(&[1]), PATIENCE_MS);
     assert_eq!(left(&now), [vm]);
     // A brief recovery restarts the delay.
     assert_eq!(
-        paths.look(&world.state, &heard(&[]), PATIENCE_MS),
+        ladder.look(&world.state, &heard(&[]), PATIENCE_MS),
         Vec::new()
     );
     let later = 2 * PATIENCE_MS - 1;
-    assert_eq!(paths.look(&world.state, &heard(&[1]), later), Vec::new());
+    assert_eq!(ladder.look(&world.state, &heard(&[1]), later), Vec::new());
 }
 
 #[test]
 fn redirected_vm_gets_time_for_a_rekey() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
-    let (mut paths, mut redirects) = (Paths::default(), redirects::Redirects::default());
+    let (mut ladder, mut redirects) = (Ladder::default(), redirects::Redirects::default());
     for at_ms in (0..REDIRECTED_PATIENCE_MS).step_by(1_000) {
         for change in redirects.look(&world.state, &heard(&[1]), at_ms) {
             world.done(change.command(|| "0f".repeat(32)));
         }
-        assert_eq!(paths.look(&world.state, &heard(&[1]), at_ms), Vec::new());
+        assert_eq!(ladder.look(&world.state, &heard(&[1]), at_ms), Vec::new());
     }
-    let now = paths.look(&world.state, &heard(&[1]), REDIRECTED_PATIENCE_MS);
+    let now = ladder.look(&world.state, &heard(&[1]), REDIRECTED_PATIENCE_MS);
     assert_eq!(left(&now), [vm]);
 }
 
@@ -75,10 +77,10 @@ fn redirected_vm_gets_time_for_a_rekey() {
 fn server_outage_moves_no_vm() {
     let mut world = World::new(3, 1_024);
     world.running("a", 64, S);
-    let mut paths = Paths::default();
+    let mut ladder = Ladder::default();
     for at_ms in [0, PATIENCE_MS, 100 * PATIENCE_MS] {
         let all = heard(&[1, 2, 3]);
-        assert_eq!(paths.look(&world.state, &all, at_ms), Vec::new());
+        assert_eq!(ladder.look(&world.state, &all, at_ms), Vec::new());
     }
 }
 
@@ -87,9 +89,9 @@ fn monitor_ends_before_a_crash_free_release() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
     let token = world.token(vm);
-    let mut paths = Paths::default();
-    paths.look(&world.state, &heard(&[1]), 0);
-    for command in paths.look(&world.state, &heard(&[1]), PATIENCE_MS) {
+    let mut ladder = Ladder::default();
+    ladder.look(&world.state, &heard(&[1]), 0);
+    for command in ladder.look(&world.state, &heard(&[1]), PATIENCE_MS) {
         world.done(command);
     }
     let monitor = MonitorView {
@@ -152,9 +154,9 @@ fn served_or_unfenced_vm_stays() {
         if served {
             heard.nodes.entry(S).or_default().served.insert(vm);
         }
-        let mut paths = Paths::default();
-        paths.look(&world.state, &heard, 0);
-        let now = paths.look(&world.state, &heard, PATIENCE_MS);
+        let mut ladder = Ladder::default();
+        ladder.look(&world.state, &heard, 0);
+        let now = ladder.look(&world.state, &heard, PATIENCE_MS);
         assert_eq!(!now.is_empty(), leaves, "{fence:?}, served: {served}");
         let give_up = Command::GiveUp {
             vm,
@@ -182,13 +184,13 @@ fn only_the_vms_that_suffer_leave_a_host_with_broken_processes() {
             processes.unstarted.insert(vm);
             world.state.vms.get_mut(&vm).unwrap().ownership.activated = false;
         }
-        let mut paths = Paths::default();
-        assert_eq!(paths.look(&world.state, &heard, 0), []);
-        assert_eq!(left(&paths.look(&world.state, &heard, PATIENCE_MS)), [vm]);
+        let mut ladder = Ladder::default();
+        assert_eq!(ladder.look(&world.state, &heard, 0), []);
+        assert_eq!(left(&ladder.look(&world.state, &heard, PATIENCE_MS)), [vm]);
 
         let sick = heard.nodes[&S].clone();
         heard.nodes.values_mut().for_each(|it| *it = sick.clone());
-        assert_eq!(paths.look(&world.state, &heard, PATIENCE_MS), []);
+        assert_eq!(ladder.look(&world.state, &heard, PATIENCE_MS), []);
     }
 }
 
@@ -196,14 +198,14 @@ fn only_the_vms_that_suffer_leave_a_host_with_broken_processes() {
 fn a_brief_wait_on_a_long_lost_path_restarts_nothing() {
     let mut world = World::new(3, 1_024);
     let vm = world.running("a", 64, S);
-    let (mut paths, mut served, mut blocked) = (Paths::default(), heard(&[1]), heard(&[1, 2]));
+    let (mut ladder, mut served, mut blocked) = (Ladder::default(), heard(&[1]), heard(&[1, 2]));
     served.nodes.entry(S).or_default().served.insert(vm);
     let other = blocked.nodes.entry(NodeId(3)).or_default();
     other.processes.unstarted.insert(VmId(999));
-    paths.look(&world.state, &served, 0);
-    assert_eq!(paths.look(&world.state, &blocked, 9 * PATIENCE_MS), []);
+    ladder.look(&world.state, &served, 0);
+    assert_eq!(ladder.look(&world.state, &blocked, 9 * PATIENCE_MS), []);
     assert_eq!(
-        left(&paths.look(&world.state, &blocked, 10 * PATIENCE_MS)),
+        left(&ladder.look(&world.state, &blocked, 10 * PATIENCE_MS)),
         [vm]
     );
 }

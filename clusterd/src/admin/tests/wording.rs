@@ -1,5 +1,6 @@
 //! Tests that the API shows stored messages in words.
 
+use cluster_model::cluster::alert::{Unrestricted, for_reader};
 use proto::admin::{AuditListRequest, MigrationListRequest, WhyRequest};
 
 use super::*;
@@ -43,7 +44,8 @@ async fn events_holds_aborts_and_refusals_are_shown_in_words() {
     assert!(!is_worded(&state.vms[&vm].held) && !is_worded(&state.migrations));
     assert!(!is_worded(&state.events) && !is_worded(&state.trust.audit));
 
-    assert!(is_worded(&cluster_model::cluster::alert::of_state(&state)));
+    let alerts = for_reader(&state, &Unrestricted, 0);
+    assert!(is_worded(&alerts));
     let api = api(state, unknown());
     let why = WhyRequest {
         object: "vm/web-1".into(),

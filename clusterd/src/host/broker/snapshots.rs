@@ -192,38 +192,6 @@ impl Broker {
         .await
     }
 
-    /// Reverts all disks without a deadline, while `stands` holds. A node must use [`Broker::revert_part`] instead.
-    ///
-    /// # Errors
-    /// If the storage fails, or `stands` returns `false`.
-    #[doc(hidden)]
-    pub async fn revert(
-        &self,
-        state: &ClusterState,
-        vm: &Vm,
-        (uid, token): (u32, Token),
-        stands: impl Fn() -> bool,
-    ) -> Result<(), BrokerError> {
-        let mut next = Some(DiskPosition { disk: 0, offset: 0 });
-        while let Some(from) = next {
-            if !stands() {
-                let why = "the VM has another owner".into();
-                return Err(BrokerError::Burnt {
-                    vm: vm.id,
-                    token,
-                    why,
-                });
-            }
-            let writer = Writer {
-                uid,
-                deadline_ns: u64::MAX,
-                lease_id: Default::default(),
-            };
-            next = self.revert_part(state, vm, writer, token, from).await?;
-        }
-        Ok(())
-    }
-
     /// Takes one step of a VM's merge on all of its disks, and returns what remains of each.
     pub async fn merge(
         &self,

@@ -588,7 +588,3 @@ fn created(reply: &mut Decoder) -> std::result::Result<Option<FileHandle>, XdrEr
     weak_cache_data(reply)?;
     Ok(handle)
 }
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use self::{FreeSpace as Room, ListCursor as Place};

@@ -209,13 +209,15 @@ async fn tracker_reports_changed_blocks() {
     let since = SnapshotView::new(vec![since], base, DISK_BYTES);
     let (mut offset, mut reported) = (0, Vec::new());
     let most = 2 * BLOCK_BYTES as u32;
-    while let Some((at, length)) = since
-        .next_written(offset, most, DISK_BYTES + 512)
-        .await
-        .unwrap()
-    {
-        reported.push((at / BLOCK_BYTES, u64::from(length)));
-        offset = at + u64::from(length);
+    loop {
+        let found = since.written_ranges(offset, most, DISK_BYTES + 512).await;
+        let (ranges, next) = found.unwrap();
+        let in_blocks = |&(at, length): &(u64, u32)| (at / BLOCK_BYTES, u64::from(length));
+        reported.extend(ranges.iter().map(in_blocks));
+        if next == offset {
+            break;
+        }
+        offset = next;
     }
     let block = BLOCK_BYTES;
     assert_eq!(

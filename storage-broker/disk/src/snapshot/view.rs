@@ -308,23 +308,6 @@ impl SnapshotView {
         Ok((ranges, (end * BLOCK_BYTES).min(self.disk_bytes)))
     }
 
-    /// Returns the first of the [`SnapshotView::written_ranges`], however long the search takes, or `None` at the end.
-    #[doc(hidden)]
-    pub async fn next_written(
-        &self,
-        mut offset: u64,
-        max_bytes: u32,
-        now_bytes: u64,
-    ) -> Result<Option<(u64, u32)>, ViewError> {
-        loop {
-            let (ranges, next) = self.written_ranges(offset, max_bytes, now_bytes).await?;
-            if !ranges.is_empty() || next == offset {
-                return Ok(ranges.first().copied());
-            }
-            offset = next;
-        }
-    }
-
     /// Zeroes the next data from `offset` on in the part of the disk that was added after the snapshot. Returns the offset at
     /// which to continue, or `None` at the end. `disk` is as for [`SnapshotView::restore_onto`].
     pub async fn clear_growth(

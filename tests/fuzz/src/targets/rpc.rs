@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use cluster_model::{ClusterState, Command, Envelope, NodeId, Token, VmId};
 use clusterd::admin::AdminService;
-use clusterd::agent::Handover;
 use clusterd::agent::put_together;
 use clusterd::lease::report::{NodeReport, observed};
+use clusterd::member::Handover;
 use prost::Message;
 use proto::admin::admin_server::Admin;
 use proto::{admin, broker, monitor, peer};

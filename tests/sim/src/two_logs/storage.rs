@@ -110,7 +110,10 @@ impl History {
                 files: files.collect(),
                 definitions: Default::default(),
             };
-            self.propose(side, state.compare_volume(volume.id, &listing));
+            self.propose(
+                side,
+                state.compare_volume(volume.id, &listing, &Default::default()),
+            );
             return;
         }
         let stored = self.records.get(&volume.uuid);

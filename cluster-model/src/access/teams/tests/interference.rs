@@ -144,7 +144,7 @@ fn run(seed: u64) {
     assert!(accepted >= BURSTS, "seed {seed}: too few requests");
 
     site.world.lose(NodeId(3));
-    let alerts = alert::of_state(&site.world.state);
+    let alerts = alert::tests::of_state(&site.world.state);
     assert!(
         alerts.iter().any(|it| it.says.contains("payroll")),
         "seed {seed}: no alert"

@@ -29,7 +29,7 @@ fn fill(site: &mut Site, user: &str) -> usize {
 fn teams_leave_room_for_each_other_and_for_admins() {
     let mut site = Site::new();
     let has_alert = |site: &Site| {
-        alert::of_state(&site.world.state)
+        alert::tests::of_state(&site.world.state)
             .iter()
             .any(|it| it.kind == "table-full")
     };

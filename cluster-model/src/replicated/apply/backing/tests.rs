@@ -536,8 +536,8 @@ fn deleted_image_cannot_be_linked_and_its_volume_names_its_users() {
 
 #[test]
 fn lost_path_to_an_image_gets_every_remedy() {
-    use crate::storage::paths::Paths;
-    use crate::storage::paths::redirects::{ALONE_MS, REDIRECTED_MS, Redirects};
+    use crate::scheduling::ladder::{Ladder, REDIRECTED_MS};
+    use crate::storage::paths::redirects::{ALONE_MS, Redirects};
 
     for source in [linked(), filled()] {
         let mut world = world();
@@ -550,17 +550,20 @@ fn lost_path_to_an_image_gets_every_remedy() {
         let load = observed.nodes.entry(NODE).or_default();
         load.volumes_down.insert(library);
 
-        let (mut redirects, mut paths) = (Redirects::default(), Paths::default());
+        let mut redirects = Redirects::default();
         redirects.look(&world.state, &observed, 0);
         let change = redirects.look(&world.state, &observed, ALONE_MS).remove(0);
         assert_eq!((change.volume, change.through), (library, Some(NodeId(2))));
         world.done(change.command(|| "0f".repeat(32)));
 
-        redirects.leave(&world.state, &observed, 0);
-        let moves = redirects.leave(&world.state, &observed, REDIRECTED_MS);
+        let remedies = |observed: &Observed| {
+            let mut ladder = Ladder::default();
+            ladder.look(&world.state, observed, 0);
+            ladder.look(&world.state, observed, REDIRECTED_MS)
+        };
+        assert!(matches!(remedies(&observed)[..], [Command::GiveUp { .. }]));
+        observed.nodes.entry(NODE).or_default().served.insert(vm);
+        let moves = remedies(&observed);
         assert!(matches!(moves[..], [Command::QueueMigration { .. }]));
-        paths.look(&world.state, &observed, 0);
-        let restarts = paths.look(&world.state, &observed, REDIRECTED_MS);
-        assert!(matches!(restarts[..], [Command::GiveUp { .. }]));
     }
 }

@@ -78,7 +78,7 @@ impl Scene {
             let mut due = self
                 .controller
                 .look(state, &Observed::default(), now_ms, now_ms);
-            due.extend(alert::due(state, &Observed::default(), now_ms));
+            due.extend(alert::tests::due(state, &Observed::default(), now_ms));
             if due.is_empty() {
                 return;
             }

@@ -190,7 +190,11 @@ fn recover(world: &mut World, vm: VmId, file: Option<Token>) {
         files: (file.map(|token| (path, (1 << 20, token))).into_iter()).collect(),
         ..Default::default()
     };
-    world.done(world.state.compare_volume(world.volume(), &listing));
+    world.done(
+        world
+            .state
+            .compare_volume(world.volume(), &listing, &Default::default()),
+    );
 }
 
 #[test]

@@ -16,12 +16,7 @@ use crate::replicated::state::{
 
 impl ClusterState {
     /// The command that reports an unmeasured volume's listing, which must have been read after this state.
-    pub fn compare_volume(&self, volume: VolumeId, listing: &VolumeListing) -> Command {
-        self.compare_with_records(volume, listing, &FileRecords::new())
-    }
-
-    /// Like [`ClusterState::compare_volume`], with the records that the volume has of its files.
-    pub fn compare_with_records(
+    pub fn compare_volume(
         &self,
         volume: VolumeId,
         listing: &VolumeListing,

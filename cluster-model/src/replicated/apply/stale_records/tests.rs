@@ -58,7 +58,7 @@ impl Scene {
 
     fn compare(&mut self, paths: &[String]) {
         let (state, volume) = (&self.world.state, self.world.volume());
-        let report = state.compare_volume(volume, &self.listing(paths));
+        let report = state.compare_volume(volume, &self.listing(paths), &Default::default());
         assert_eq!(state.may_write(&report), Ok(()));
         self.world.done(report);
     }
@@ -107,7 +107,7 @@ impl Scene {
     }
 
     fn alerts(&self) -> String {
-        let alerts = alert::of_state(&self.world.state);
+        let alerts = alert::tests::of_state(&self.world.state);
         alerts.into_iter().map(|alert| alert.says).collect()
     }
 
@@ -149,7 +149,11 @@ fn a_missing_or_older_file_is_not_adopted() {
         ..VolumeListing::default()
     };
     let world = &mut scene.world;
-    world.done(world.state.compare_volume(world.volume(), &listing));
+    world.done(
+        world
+            .state
+            .compare_volume(world.volume(), &listing, &Default::default()),
+    );
     let vm = world.vm(scene.vm);
     assert!(vm.stale.is_none() && vm.disks.iter().all(|disk| !disk.made));
 }
@@ -158,7 +162,11 @@ fn a_missing_or_older_file_is_not_adopted() {
 fn a_listing_from_before_the_mark_is_repeated() {
     let mut scene = recovered(4);
     let world = &mut scene.world;
-    let early = (world.state).compare_volume(world.volume(), &VolumeListing::default());
+    let early = (world.state).compare_volume(
+        world.volume(),
+        &VolumeListing::default(),
+        &Default::default(),
+    );
     world.recover();
     world.done(early);
     assert!(world.state.unmeasured_volumes.contains(&world.volume()));
@@ -193,7 +201,10 @@ fn other_disks_in_the_stored_definition_hold_the_vm() {
     scene.world.desire(vm, Desired::Running);
     let mut listing = scene.listing(&[scene.path(0), "new.raw".into()]);
     listing.files.insert(scene.path(1), (1 << 20, Token(9)));
-    let report = scene.world.state.compare_volume(volume, &listing);
+    let report = scene
+        .world
+        .state
+        .compare_volume(volume, &listing, &Default::default());
     scene.world.done(report);
     let alerts = scene.alerts();
     assert!(alerts.contains("lacks shared:new.raw"), "{alerts}");
@@ -268,7 +279,10 @@ fn another_clusters_copy_of_a_disk_is_no_difference() {
         for disks in listing.definitions.values_mut() {
             (disks[1].volume_uuid, disks[1].path) = ("remote".into(), "copy.raw".into());
         }
-        let report = scene.world.state.compare_volume(volume, &listing);
+        let report = scene
+            .world
+            .state
+            .compare_volume(volume, &listing, &Default::default());
         scene.world.done(report);
         assert_eq!(
             scene.world.vm(scene.vm).is_held(),
@@ -314,7 +328,11 @@ fn an_uncreated_disk_is_sought_on_every_volume() {
     assert!(!scene.starts() && scene.alerts().contains("searched volume other"));
     let after = |listing: &VolumeListing| {
         let mut world = scene.world.clone();
-        world.done(world.state.compare_volume(scene.other, listing));
+        world.done(
+            world
+                .state
+                .compare_volume(scene.other, listing, &Default::default()),
+        );
         Scene { world, ..scene }
     };
     assert!(after(&VolumeListing::default()).starts());

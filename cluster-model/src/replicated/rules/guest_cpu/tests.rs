@@ -154,7 +154,7 @@ fn may_run(world: &World, vm: VmId, node: u64) -> Result<(), String> {
 }
 
 fn alerts(world: &World) -> Vec<&'static str> {
-    alert::of_state(&world.state)
+    alert::tests::of_state(&world.state)
         .iter()
         .map(|alert| alert.kind)
         .collect()

@@ -3,6 +3,7 @@
 use super::*;
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::Desired;
+use crate::scheduling::ladder::{Ladder, REDIRECTED_MS};
 use crate::testing::{World, name};
 
 const LOST: NodeId = NodeId(1);
@@ -167,8 +168,9 @@ fn long_redirection_migrates_the_vm() {
     let vm = world.running("a", 64, LOST);
     let mut redirects = Redirects::default();
     lose(&mut world, &mut redirects, &[1], 0);
-    let heard = heard(&world, &[1, 2]);
-    let mut leave = |at_ms| redirects.leave(&world.state, &heard, at_ms);
+    let (mut heard, mut ladder) = (heard(&world, &[1, 2]), Ladder::default());
+    heard.nodes.get_mut(&LOST).unwrap().served.insert(vm);
+    let mut leave = |at_ms| ladder.look(&world.state, &heard, at_ms);
     assert_eq!(leave(0), []);
     assert_eq!(leave(REDIRECTED_MS - 1), []);
     let moves = leave(REDIRECTED_MS);
@@ -177,7 +179,7 @@ fn long_redirection_migrates_the_vm() {
     };
     assert_eq!((*moved, *to), (vm, NodeId(3)));
     world.done(moves[0].clone());
-    assert_eq!(redirects.leave(&world.state, &heard, REDIRECTED_MS + 1), []);
+    assert_eq!(ladder.look(&world.state, &heard, REDIRECTED_MS + 1), []);
 }
 
 #[test]

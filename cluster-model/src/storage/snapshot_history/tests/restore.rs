@@ -87,7 +87,11 @@ impl Scene {
                 files: files.clone(),
                 definitions: BTreeMap::new(),
             };
-            world.done(world.state.compare_volume(volume, &listing));
+            world.done(
+                world
+                    .state
+                    .compare_volume(volume, &listing, &Default::default()),
+            );
         }
         let snapshots = world.vm(self.vm).snapshots.iter().filter(|it| !it.deleted);
         snapshots.map(|it| it.name.as_str()).collect()

@@ -14,9 +14,6 @@ use crate::host::file_records;
 use crate::host::volume_files::VolumeFiles;
 use crate::member::{Member, NodeHandle};
 
-/// The released name, which users' log filters match.
-const LOG_TARGET: &str = "clusterd::admin::volumes::maintenance";
-
 /// Short, because a VM with a stale record cannot start before its volumes are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// A request waits this long for the comparisons that it has caused. They continue afterwards.
@@ -63,9 +60,9 @@ pub async fn measure(node: NodeHandle) {
             let Err(error) = result else { continue };
             failing.insert(volume.id);
             if logged.contains(&volume.id) {
-                tracing::debug!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
+                tracing::debug!(volume = %volume.name, %error, "cannot measure the volume's files yet")
             } else {
-                tracing::warn!(target: LOG_TARGET, volume = %volume.name, %error, "cannot measure the volume's files yet")
+                tracing::warn!(volume = %volume.name, %error, "cannot measure the volume's files yet")
             }
         }
     }
@@ -79,7 +76,7 @@ async fn measure_volume(member: &Member, state: &ClusterState, volume: &Volume) 
         let proposed = member.log.propose_own(report).await;
         proposed.map_err(|error| io::Error::other(error.to_string()))?;
     }
-    let report = state.compare_with_records(volume.id, &listing, &records);
+    let report = state.compare_volume(volume.id, &listing, &records);
     let proposed = member.log.propose_own(report).await;
     proposed
         .map(drop)
@@ -131,7 +128,7 @@ pub async fn store_definitions(node: NodeHandle) {
             match update_mirror(member, state, volume, mirror).await {
                 Ok(()) => mirror.applied = Some(state.applied),
                 Err(error) => {
-                    tracing::info!(target: LOG_TARGET, volume = %volume.name, %error, "cannot store the VM definitions yet");
+                    tracing::info!(volume = %volume.name, %error, "cannot store the VM definitions yet");
                     // A write that got no reply may have been carried out.
                     (mirror.stored, mirror.retry_at) = (None, Instant::now() + RETRY);
                 }

@@ -15,6 +15,7 @@ use cluster_model::{
     ClusterState, Command, FIRST_NODE, FenceClass, Incarnation, LEVELS, Liveness, Name, NodeFacts,
     NodeId, NodeRole, Settings, Sha256, VmId, Why,
 };
+use clusterd::certificates::ephemeral::Authority;
 use clusterd::clock::Clock;
 use clusterd::controllers;
 use clusterd::lease::leader::{self, Leader};
@@ -22,7 +23,6 @@ use clusterd::lease::report::NodeReport;
 use clusterd::log::Log;
 use clusterd::net::Dialer;
 use clusterd::raft::{self, Options};
-use clusterd::trust::ephemeral::Authority;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::monitor::MonitorStatus;
 use proto::peer::HeartbeatRequest;

@@ -351,7 +351,3 @@ impl Migratable for Net {
 
 #[cfg(test)]
 mod tests;
-
-// Public paths of earlier releases.
-#[doc(hidden)]
-pub use crate::tap;

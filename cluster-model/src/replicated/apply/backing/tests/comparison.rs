@@ -16,7 +16,7 @@ fn recover(world: &mut World, since: Token, map: Option<&str>, record: Option<Fi
     world.done(
         world
             .state
-            .compare_with_records(world.volume(), &listing, &records),
+            .compare_volume(world.volume(), &listing, &records),
     );
 }
 

@@ -73,7 +73,7 @@ fn report_listed(world: &mut World, is_listed: bool) {
 }
 
 fn has_alert(world: &World) -> bool {
-    alert::of_state(&world.state)
+    alert::tests::of_state(&world.state)
         .iter()
         .any(|it| it.kind == "image-damaged")
 }
@@ -127,7 +127,11 @@ fn deleted_image_is_no_disk_after_a_recovery() {
     world.done(image(ImageChange::Retire));
     world.recover();
     let listing = VolumeListing::default();
-    world.done(world.state.compare_volume(volume, &listing));
+    world.done(
+        world
+            .state
+            .compare_volume(volume, &listing, &Default::default()),
+    );
     let attach = Command::CreateVm {
         name: name("web"),
         spec: pc(|_| {}),

@@ -74,7 +74,7 @@ fn useless_schedules_have_warnings() {
 fn backups_beside_the_disks_raise_an_alert_if_there_is_another_volume() {
     let mut scene = new_scene();
     let has_alert = |scene: &Scene| {
-        let alerts = alert::of_state(&scene.world.state);
+        let alerts = alert::tests::of_state(&scene.world.state);
         alerts.iter().any(|it| it.kind == "backup-same-volume")
     };
     let mut spec = nightly(scene.world.volume());

@@ -48,7 +48,7 @@ fn next_night(scene: &mut Scene) -> Option<OperationId> {
 }
 
 fn alert_text(scene: &Scene, kind: &str) -> Option<String> {
-    let mut alerts = alert::of_state(&scene.world.state).into_iter();
+    let mut alerts = alert::tests::of_state(&scene.world.state).into_iter();
     alerts.find(|it| it.kind == kind).map(|it| it.says)
 }
 

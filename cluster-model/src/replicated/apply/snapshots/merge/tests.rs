@@ -7,7 +7,7 @@ use crate::ids::{Incarnation, LogIndex, NodeId, SnapshotId, Token, VmId};
 use crate::node::agent::{
     Memory, MonitorActivity, MonitorPhase, MonitorView, NodeObservation, Work,
 };
-use crate::node::flow::{Answer, Failure, FailureKind, Flow, Next, Seen, Step};
+use crate::node::flow::{Answer, Failure, FailureKind, Flow, FlowContext, Next, Step};
 use crate::replicated::command::{Command, ReleaseReason};
 use crate::replicated::rules::snapshots::{TRACKERS_MAX, USER_SNAPSHOTS_MAX};
 use crate::replicated::state::recovery::UnknownTokens;
@@ -158,7 +158,7 @@ impl Host {
         let mut flow = Flow::new(me, work, state, Safeguards::ALL);
         let mut answer = Answer::Begin;
         loop {
-            let seen = Seen {
+            let seen = FlowContext {
                 lease_deadline_ns: self.now_ns + LEASE_NS,
                 state: Arc::new(self.world.state.clone()),
                 monitors: self.monitor.iter().cloned().collect(),
