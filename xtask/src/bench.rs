@@ -37,7 +37,6 @@ enum Bench {
     /// Overhead of TLS and of a relay node on NFS I/O, compared with plain TCP.
     NfsTls,
     /// A guest's disk I/O on each kind of volume, compared with plain QEMU; needs root, the storage servers and qemu-block-extra.
-    #[value(alias = "storage", alias = "nbd")]
     Disk,
     /// Work that grows with the size of a LUN, at 16 TiB; needs 3 GiB of disk space.
     Lun,

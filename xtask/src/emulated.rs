@@ -29,7 +29,7 @@ const KERNEL_TLS_SUITE: &str = "trixie-backports";
 
 /// Runs a part's tests.
 pub fn run(args: &EmulatedArgs) -> anyhow::Result<()> {
-    let (suite, _) = suites::named(&format!("emulated-{}", args.part))?;
+    let suite = suites::named(&format!("emulated-{}", args.part))?;
     let tests = compiled::all()?;
     let tests: Vec<&Test> = tests.iter().filter(|test| suite.tasks_run(test)).collect();
     let linux = || anyhow::Ok(("BATON_LINUX_GUEST", guest::folder()?.display().to_string()));

@@ -47,12 +47,12 @@ pub fn run(args: &LongArgs) -> anyhow::Result<()> {
         Some("due") => run_due(args),
         Some(name) => {
             ensure!(args.minutes.is_none(), "--minutes applies only to `due`");
-            let (suite, seed) = suites::named(name)?;
+            let suite = suites::named(name)?;
             ensure!(
                 suite.is_long(),
                 "run it with: cargo xtask test --suite {name}"
             );
-            run_and_record(suite, args.seed.or(seed), args.release)
+            run_and_record(suite, args.seed, args.release)
         }
     }
 }

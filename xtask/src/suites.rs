@@ -5,7 +5,7 @@ mod table;
 use anyhow::{Context, ensure};
 
 pub use self::table::{ALONE, QUICK, SUITES};
-use self::table::{CLUSTER, KVM_EXTRA, NEED_KVM, NOT_TESTS, RENAMED};
+use self::table::{CLUSTER, KVM_EXTRA, NEED_KVM, NOT_TESTS};
 use crate::test::compiled::Test;
 
 /// When a suite runs.
@@ -75,18 +75,10 @@ impl Suite {
     }
 }
 
-/// Finds a suite by its name or a former one. A former name such as `seeds-2` also gives the seed.
-pub fn named(name: &str) -> anyhow::Result<(&'static Suite, Option<u32>)> {
-    let numbered = name.rsplit_once('-');
-    let (stem, seed) = match numbered.map(|(stem, number)| (stem, number.parse())) {
-        Some((stem, Ok(seed))) => (stem, Some(seed)),
-        _ => (name, None),
-    };
-    let renamed = RENAMED.iter().find(|(former, _)| *former == stem);
-    let stem = renamed.map_or(stem, |(_, current)| current);
-    let suite = SUITES.iter().find(|suite| suite.name == stem);
-    let suite = suite.with_context(|| format!("unknown suite {name}; `.ci/long` lists them"))?;
-    Ok((suite, seed))
+/// Finds a suite by its name.
+pub fn named(name: &str) -> anyhow::Result<&'static Suite> {
+    let suite = SUITES.iter().find(|suite| suite.name == name);
+    suite.with_context(|| format!("unknown suite {name}; `.ci/long` lists them"))
 }
 
 /// Whether the longest pattern that contains the test has no leading `!`. A pattern is `*`, or the beginning of a test's
@@ -217,7 +209,7 @@ mod tests {
 
     #[test]
     fn field_runs_only_what_ci_omits() {
-        let (field, _) = named("field").unwrap();
+        let field = named("field").unwrap();
         assert!(!field.selects(&test("tests/tests/field::storage::one", false)));
         assert!(field.selects(&test("tests/tests/field::storage::one", true)));
         assert!(field.selects(&test("tests/tests/field::trash::one", false)));
@@ -257,22 +249,5 @@ mod tests {
                 assert!(crate::build::root().join(path).exists(), "{path}");
             }
         }
-    }
-
-    #[test]
-    fn the_names_of_release_0_2_keep_working() {
-        let names = "tests field cutover takeovers oracle simulation seeds-1 seeds-4 matrix mutants model crash fuzzing \
-            chaos chaos-embedded lifecycle-1 lifecycle-10 two-sites-1 two-sites-5 backups terraform soak emulated \
-            emulated-kvm emulated-kernel-tls emulated-lifecycle emulated-isolation emulated-field emulated-attack \
-            watchdog systemd san rdma guest qemu daily-work linux-guest file-restore qemu-cutover remote-failures \
-            remote-trips knfsd redfish smb-rbd network-faults cloud-image acceptance acceptance-kvm packages smp web \
-            upgrade bench-migrate bench-raft bench-failover bench-network bench-flood bench-tls bench-pack \
-            bench-nfs-tls bench-storage bench-guest bench-plan bench-backup bench-import bench-remote bench-api bench-nbd";
-        for name in names.split(' ') {
-            assert!(named(name).unwrap().0.is_long(), "{name}");
-        }
-        let (suite, seed) = named("seeds-3").unwrap();
-        assert_eq!((suite.name, seed), ("simulation", Some(3)));
-        assert!(named("seed").is_err());
     }
 }

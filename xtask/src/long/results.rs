@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn the_committed_table_names_only_current_suites() {
         for name in Results::read().unwrap().0.keys() {
-            assert_eq!(crate::suites::named(name).unwrap().0.name, name);
+            assert!(crate::suites::named(name).is_ok(), "{name}");
         }
     }
 }

@@ -163,28 +163,6 @@ pub const OPTIONAL_TESTS: Patterns = &[
     "vmm/tests/monitor::taps",
 ];
 
-/// Former names, and the suites that now run their tests.
-pub const RENAMED: &[(&str, &str)] = &[
-    ("bench-nbd", "bench-disk"),
-    ("bench-storage", "bench-disk"),
-    ("daily-work", "field"),
-    ("emulated", "emulated-machine"),
-    ("emulated-left", "emulated-kvm"),
-    ("emulated-sample", "emulated-machine"),
-    ("file-restore", "field"),
-    ("linux-guest", "kvm-extra"),
-    ("matrix", "simulation"),
-    ("mutants", "simulation"),
-    ("oracle", "simulation"),
-    ("redfish", "field"),
-    ("remote-failures", "cutover"),
-    ("remote-trips", "kvm-extra"),
-    ("seeds", "simulation"),
-    ("smb-rbd", "storage"),
-    ("takeovers", "storage"),
-    ("two-sites", "lifecycle"),
-];
-
 /// The code of the four programs, and the harness that runs them.
 const PRODUCT: &[&str] = &[
     "Cargo.lock",
