@@ -12,7 +12,7 @@ use cluster_model::VolumeKind;
 use host_util::clock::boottime_ns;
 use host_util::lock::MutexExt;
 use storage_disk::disk::WriteGuard;
-use storage_disk::volume::{DiskPath, VolumeUrl};
+use storage_disk::volume::{DiskPath, VolumeAddress};
 use tonic::Status;
 
 /// Timers do not count the time for which a host sleeps, so the clock is polled.
@@ -45,14 +45,14 @@ impl Writers {
         lease
     }
 
-    fn is_filling(&self, volume: &VolumeUrl, path: &DiskPath) -> bool {
+    fn is_filling(&self, volume: &VolumeAddress, path: &DiskPath) -> bool {
         let leases = self.live();
         let mut leases = leases.iter().filter_map(Weak::upgrade);
         leases.any(|lease| (lease.filled.get()).is_some_and(|it| it.0 == *volume && it.1 == *path))
     }
 
     /// Waits until the last write of a fill to this file has ended, even if that call was cancelled.
-    pub(crate) async fn wait_for_fill(&self, volume: &VolumeUrl, path: &DiskPath) {
+    pub(crate) async fn wait_for_fill(&self, volume: &VolumeAddress, path: &DiskPath) {
         while self.is_filling(volume, path) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -73,7 +73,7 @@ impl Writers {
 pub(crate) struct WriteLease {
     id: u64,
     deadline_ns: AtomicU64,
-    filled: OnceLock<(VolumeUrl, DiskPath)>,
+    filled: OnceLock<(VolumeAddress, DiskPath)>,
 }
 
 impl WriteLease {
@@ -82,7 +82,7 @@ impl WriteLease {
     }
 
     /// Makes claims of the file that this call fills wait, if it is in a directory. Other storage fences the call.
-    pub(crate) fn delay_claims(&self, volume: &VolumeUrl, path: DiskPath) {
+    pub(crate) fn delay_claims(&self, volume: &VolumeAddress, path: DiskPath) {
         if volume.kind() == VolumeKind::Directory {
             let _ = self.filled.set((volume.clone(), path));
         }
@@ -134,7 +134,10 @@ mod tests {
 
     #[test]
     fn fill_delays_claims_of_its_file_while_its_lease_exists() {
-        let (writers, volume) = (Writers::default(), VolumeUrl::Dir("/srv/vms".into()));
+        let (writers, volume) = (
+            Writers::default(),
+            VolumeAddress::Directory("/srv/vms".into()),
+        );
         let [filled, other] = ["a.raw", "b.raw"].map(|it| it.parse::<DiskPath>().unwrap());
         // A write can still be blocked after the deadline.
         let expired = writers.admit(1, 5);

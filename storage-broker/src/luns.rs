@@ -144,7 +144,7 @@ impl Luns {
                 .as_ref()
                 .is_some_and(|it| it.fence_class == FenceClass::Reservation.as_str());
             let volume = crate::parse::volume(lun.volume.clone())?;
-            let url = match volume.url.address() {
+            let url = match volume.url.clone() {
                 VolumeAddress::Lun(url) => url,
                 VolumeAddress::Session(url) => {
                     listed.push((url, lun));

@@ -79,7 +79,7 @@ pub(crate) async fn with_lun<T: Send + 'static>(
 impl OfflineVolume {
     /// Reads the volume's identity. A LUN is scanned, and can only be read.
     pub async fn open(volume: VolumeRef) -> Result<OfflineVolume, VolumeError> {
-        match volume.url.address() {
+        match volume.url.clone() {
             VolumeAddress::Lun(url) => return OfflineVolume::open_lun(volume, url).await,
             VolumeAddress::Session(_) => {
                 let advice = "its disks are ordinary files or images, so read them with smbclient or `rbd export`";
@@ -104,7 +104,7 @@ impl OfflineVolume {
         volume: VolumeRef,
         credentials: &CredentialFiles,
     ) -> Result<OfflineVolume, VolumeError> {
-        let VolumeAddress::Session(url) = volume.url.address() else {
+        let VolumeAddress::Session(url) = volume.url.clone() else {
             return OfflineVolume::open(volume).await;
         };
         let refused = |error: &dyn std::fmt::Display| failed(&url, "sign in", error);

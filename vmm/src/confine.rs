@@ -165,7 +165,7 @@ fn needs_names(spec: &ValidatedSpec) -> bool {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         bare.parse::<std::net::IpAddr>().is_err()
     };
-    let volumes = spec.disks().iter().any(|disk| match disk.volume.address() {
+    let volumes = spec.disks().iter().any(|disk| match &disk.volume {
         VolumeAddress::Nfs(url) => named(&url.host),
         VolumeAddress::Session(_)
         | VolumeAddress::Lun(_)

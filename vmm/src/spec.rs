@@ -17,7 +17,7 @@ pub use proto::machine_file::{
 use storage_disk::disk::DiskSpec;
 use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
-use storage_disk::volume::{DiskPath, VolumeUrl};
+use storage_disk::volume::{DiskPath, VolumeAddress};
 
 /// The largest machine file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -240,7 +240,7 @@ impl ValidatedSpec {
 
 fn check_disk(file: &MachineFile, index: usize, disk: &MachineDisk) -> Result<DiskSpec, SpecError> {
     let name = |part: &str| format!("disks[{index}].{part}");
-    let volume: VolumeUrl = disk
+    let volume: VolumeAddress = disk
         .volume
         .parse()
         .map_err(|error| field(name("volume"), format!("{error}")))?;

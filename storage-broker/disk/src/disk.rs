@@ -45,7 +45,7 @@ use crate::dialer::Dialer;
 use crate::nfs::Status;
 use crate::relay::Relay;
 use crate::tls::ClientTls;
-use crate::volume::{DiskPath, VolumeAddress, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 pub use allocation::{Allocation, DataRanges};
 use brokered::BrokeredDisk;
@@ -65,7 +65,7 @@ pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// The location of a disk, and the credentials for its I/O.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSpec {
-    pub volume: VolumeUrl,
+    pub volume: VolumeAddress,
     /// The TLS configuration; `None` for plain TCP.
     pub tls: Option<ClientTls>,
     /// The initial relay; `None` for a direct connection.
@@ -85,7 +85,7 @@ pub struct DiskSpec {
 
 impl DiskSpec {
     /// Creates a specification with the default timeout, over plain TCP.
-    pub fn new(volume: VolumeUrl, path: DiskPath, uid: u32, token: Token) -> DiskSpec {
+    pub fn new(volume: VolumeAddress, path: DiskPath, uid: u32, token: Token) -> DiskSpec {
         DiskSpec {
             volume,
             tls: None,
@@ -114,7 +114,7 @@ impl DiskSpec {
 
 /// The relay through which each volume's server is reached, or the broker that serves it. Other volumes are
 /// reached directly.
-pub type StorageRoutes = HashMap<VolumeUrl, Relay>;
+pub type StorageRoutes = HashMap<VolumeAddress, Relay>;
 
 /// The health of a disk, regardless of whether it is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -386,7 +386,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
 /// Opens a disk on any kind of volume. The disk is not held. Opening changes nothing on the volume, because a
 /// migration's destination opens disks before it owns them.
 pub async fn open_disk(spec: &DiskSpec, dialer: &Dialer) -> Result<Arc<dyn Disk>, OpenError> {
-    match &spec.volume.address() {
+    match &spec.volume {
         VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
             Ok(Arc::new(BrokeredDisk::open(spec, dialer, false).await?))
         }

@@ -35,7 +35,7 @@ use crate::nfs::{FileHandle, NfsClient, NfsError};
 use crate::relay::Relay;
 use crate::tls::ClientTls;
 use crate::volume::{
-    DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeAddress, VolumeUrl, VolumeUrlError,
+    DiskPath, DiskPathError, NfsUrl, RESERVED_PREFIX, VolumeAddress, VolumeUrlError,
 };
 
 pub use backups::StoredBackup;
@@ -53,7 +53,7 @@ pub const DISK_BYTES_MAX: u64 = 1 << 46;
 /// A volume, as a request specifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VolumeRef {
-    pub url: VolumeUrl,
+    pub url: VolumeAddress,
     /// The TLS configuration; `None` for plain TCP.
     pub tls: Option<ClientTls>,
     /// The relay to connect through; `None` for a direct connection.
@@ -75,7 +75,7 @@ impl VolumeRef {
         cluster_id: &str,
         broker_uid: u32,
     ) -> Result<VolumeRef, VolumeError> {
-        let url: VolumeUrl = url.parse().map_err(VolumeError::from)?;
+        let url: VolumeAddress = url.parse().map_err(VolumeError::from)?;
         let tls = ClientTls::of_volume(&url, authority)?;
         if cluster_id.is_empty() {
             return Err(VolumeError::NoClusterId);
@@ -217,7 +217,7 @@ impl Store {
     }
 
     fn open(&self, volume: &VolumeRef) -> Arc<dyn Volume> {
-        match volume.url.address() {
+        match volume.url.clone() {
             VolumeAddress::Session(_) | VolumeAddress::Lun(_) => {
                 Arc::new(brokered::BrokeredVolume::new(volume, &self.dialer))
             }

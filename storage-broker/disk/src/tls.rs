@@ -26,7 +26,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
-use crate::volume::{NfsTls, VolumeAddress, VolumeUrl};
+use crate::volume::{NfsTls, VolumeAddress};
 
 pub(crate) mod handshake;
 pub mod starttls;
@@ -120,10 +120,10 @@ impl ClientTls {
     /// # Errors
     /// If the two contradict each other, or the authority is invalid.
     pub fn of_volume(
-        url: &VolumeUrl,
+        url: &VolumeAddress,
         authority: &str,
     ) -> Result<Option<ClientTls>, ClientTlsError> {
-        let why = match url.address() {
+        let why = match url {
             VolumeAddress::Nfs(url) => match (url.tls, authority.is_empty()) {
                 (Some(NfsTls::Require), true) => return Err(ClientTlsError::NoAuthority),
                 (Some(NfsTls::Off) | None, true) => return Ok(None),

@@ -1,7 +1,6 @@
 //! Volume addresses, the identity file that ties a volume to a cluster, and disk paths.
 
 mod lun_url;
-mod released_url;
 mod session_url;
 
 use std::fmt;
@@ -12,7 +11,6 @@ use cluster_model::VolumeKind;
 use serde::{Deserialize, Serialize};
 
 pub use self::lun_url::LunUrl;
-pub use self::released_url::VolumeUrl;
 pub use self::session_url::{RbdUrl, SessionUrl, SmbUrl};
 
 /// The default NFS port.

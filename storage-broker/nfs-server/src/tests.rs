@@ -18,7 +18,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::connection::Procedure;
 use storage_disk::nfs::{Credential, FileHandle, NfsClient, NfsError, Stable, Status, mount};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use storage_disk::xdr::Decoder;
 
 /// Long enough for a heavily loaded host.
@@ -38,7 +38,7 @@ async fn serve(root: &TempDir) -> Server {
 }
 
 async fn connect(server: &Server) -> NfsClient {
-    let VolumeUrl::Nfs(url) = server.url().parse().unwrap() else {
+    let VolumeAddress::Nfs(url) = server.url().parse().unwrap() else {
         panic!("an NFS volume")
     };
     mount(&url, &Dialer::default(), CALL_TIMEOUT).await.unwrap()
@@ -250,7 +250,8 @@ async fn mount_needs_the_exact_export_name() {
         ("/", false),
         ("/srv/vm/x", false),
     ] {
-        let VolumeUrl::Nfs(url) = format!("nfs://{}{name}", server.addr).parse().unwrap() else {
+        let VolumeAddress::Nfs(url) = format!("nfs://{}{name}", server.addr).parse().unwrap()
+        else {
             panic!("an NFS volume")
         };
         let result = mount(&url, &Dialer::default(), CALL_TIMEOUT).await;

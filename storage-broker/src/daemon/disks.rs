@@ -156,8 +156,7 @@ pub(super) async fn list(
 pub(super) async fn scan_lun(
     request: wire::ListDisksRequest,
 ) -> Result<wire::ListDisksReply, Status> {
-    let storage_disk::volume::VolumeAddress::Lun(url) = volume(request.volume)?.url.address()
-    else {
+    let storage_disk::volume::VolumeAddress::Lun(url) = volume(request.volume)?.url else {
         return Err(Status::invalid_argument("the volume is not a LUN"));
     };
     let scan = crate::offline::with_lun(&url, |lun, _| lun.scan()).await;

@@ -15,7 +15,7 @@ pub(super) async fn test(
     request: wire::TestRisksRequest,
 ) -> Result<wire::VolumeRisks, Status> {
     let volume = volume(request.volume)?;
-    let ignores_flushes = match volume.url.address() {
+    let ignores_flushes = match volume.url.clone() {
         VolumeAddress::Session(url) => {
             let server = luns.session_server(&url)?;
             return server
@@ -36,7 +36,7 @@ pub(super) async fn test(
         VolumeAddress::Nfs(_) | VolumeAddress::Directory(_) => {
             let adopted = store.adopt(&volume, &request.volume_uuid).await;
             // In a separate task, the test removes its scratch file even if the caller disconnects.
-            match (adopted.map_err(to_status)?.0, volume.url.address()) {
+            match (adopted.map_err(to_status)?.0, volume.url.clone()) {
                 (Adopted::Nfs(sides), _) => {
                     let test = host_util::spawn(async move { flush_test::of_export(&sides).await });
                     test.await.map_err(failed)?.map_err(failed)?

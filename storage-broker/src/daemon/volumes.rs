@@ -24,7 +24,7 @@ pub(super) async fn probe(
         request.broker_uid,
     )
     .map_err(to_status)?;
-    let is_new = match volume.url.address() {
+    let is_new = match volume.url.clone() {
         VolumeAddress::Lun(url) => return Ok(luns.probe(url).await),
         VolumeAddress::Session(url) => {
             return Ok(match luns.session_server(&url) {
@@ -102,7 +102,7 @@ pub(super) async fn adopt(
         return Err(Status::invalid_argument("the request has no volume ID"));
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    match volume.url.address() {
+    match volume.url.clone() {
         VolumeAddress::Lun(url) => {
             let ids = (volume.cluster_id.as_str(), request.volume_uuid);
             luns.adopt(url, ids, request.swaps).await

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use storage_disk::dialer::Dialer;
 use storage_disk::nfs::{NfsClient, mount};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 /// Long enough for a heavily loaded host.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE: u32 = 60_001;
 
 async fn connect(ganesha: &server::Ganesha) -> NfsClient {
-    let VolumeUrl::Nfs(url) = ganesha.url().parse().unwrap() else {
+    let VolumeAddress::Nfs(url) = ganesha.url().parse().unwrap() else {
         panic!("not NFS")
     };
     mount(&url, &Dialer::default(), CALL_TIMEOUT).await.unwrap()

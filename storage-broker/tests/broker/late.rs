@@ -13,7 +13,7 @@ use storage_disk::disk::{Disk, DiskSpec, open_disk};
 use storage_disk::fence::{self, Claimed, DISK_MODE};
 use storage_disk::nfs::mount;
 use storage_disk::store::{DiskStat, DiskToDelete, NewDisk, Source, Store, VolumeError, VolumeRef};
-use storage_disk::volume::{DiskPath, VolumeUrl};
+use storage_disk::volume::{DiskPath, VolumeAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -55,7 +55,7 @@ struct Proxy {
 
 impl Proxy {
     async fn to(volume: &VolumeRef) -> Proxy {
-        let VolumeUrl::Nfs(mut url) = volume.url.clone() else {
+        let VolumeAddress::Nfs(mut url) = volume.url.clone() else {
             panic!("not NFS")
         };
         let server = (url.host.clone(), url.nfs_port());
@@ -70,7 +70,7 @@ impl Proxy {
                 tokio::spawn(forward(client, server.clone(), holds.clone()));
             }
         });
-        let url = VolumeUrl::Nfs(url);
+        let url = VolumeAddress::Nfs(url);
         let volume = VolumeRef {
             url,
             ..volume.clone()
@@ -325,7 +325,7 @@ pub async fn deletion_spares_a_replacement(url: &str, root: &Path) {
     make(&volume, &path, 20, 20).await.unwrap();
     use_disk(&volume, &path, 20).await;
 
-    let VolumeUrl::Nfs(address) = &volume.url else {
+    let VolumeAddress::Nfs(address) = &volume.url else {
         panic!("not NFS")
     };
     let client = mount(address, &Dialer::default(), PATIENCE).await.unwrap();

@@ -13,7 +13,7 @@ use proto::broker as wire;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{Disk, DiskSpec, DiskState, StorageRoutes, open_disk};
 use storage_disk::relay::Relay;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -73,7 +73,7 @@ impl Fixture {
         open_disk(&spec, &Dialer::from_source(NODE)).await.unwrap()
     }
 
-    fn volume(&self) -> VolumeUrl {
+    fn volume(&self) -> VolumeAddress {
         self.url.parse().unwrap()
     }
 

@@ -13,7 +13,7 @@ use storage_disk::fence::{DISK_MODE, claimant, data_credential};
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{FileHandle, NfsClient, Stable, mount};
 use storage_disk::tls::ClientTls;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 const BROKER_UID: u32 = 50_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ impl Process {
     }
 
     async fn connect(&self) -> NfsClient {
-        let VolumeUrl::Nfs(url) = self.url.parse().unwrap() else {
+        let VolumeAddress::Nfs(url) = self.url.parse().unwrap() else {
             panic!("not NFS: {:?}", self.url)
         };
         mount(&url, &Dialer::default(), CALL_TIMEOUT).await.unwrap()
@@ -172,9 +172,9 @@ async fn certificate_is_reused_and_key_never_printed() {
         let mut url = String::new();
         stdout.read_line(&mut url).unwrap();
         let authority = std::fs::read_to_string(directory.join("ca.pem")).unwrap();
-        let volume: VolumeUrl = format!("{}?tls=require", url.trim()).parse().unwrap();
+        let volume: VolumeAddress = format!("{}?tls=require", url.trim()).parse().unwrap();
         let tls = ClientTls::of_volume(&volume, &authority).unwrap();
-        let VolumeUrl::Nfs(nfs) = volume else {
+        let VolumeAddress::Nfs(nfs) = volume else {
             panic!("not NFS: {url:?}")
         };
         let dialer = Dialer::default().with_tls(tls);

@@ -14,7 +14,7 @@ use rand::Rng;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, open_disk};
 use storage_disk::snapshot::SnapshotWriter;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 use super::qemu_img::{BY_NBD, ServedDisk, rate};
 use crate::figures;
@@ -67,7 +67,7 @@ async fn run(
     count: u32,
     options: &str,
 ) -> anyhow::Result<f64> {
-    let volume = VolumeUrl::Dir(folder.into());
+    let volume = VolumeAddress::Directory(folder.into());
     let spec = DiskSpec::new(volume, DISK.parse()?, 1, Token(1));
     let disk_bytes = fs::metadata(folder.join(DISK))?.len();
     let file_bytes = kind.map_or(0, |kind| kind.file_bytes(disk_bytes));

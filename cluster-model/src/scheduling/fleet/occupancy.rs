@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Fleet, Host, VmDemand};
 use crate::ids::{Name, NodeId, VmId};
-use crate::replicated::state::{ClusterState, Rule, RuleEffect};
+use crate::replicated::state::{ClusterState, RuleEffect};
 use crate::scheduling::rules::{members, selects};
 
 #[derive(Clone, Debug)]

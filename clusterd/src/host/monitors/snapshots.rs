@@ -10,7 +10,7 @@ use proto::machine_file::MachineWishes;
 use proto::monitor as wire;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use storage_disk::disk::{DiskSpec, LocalDisk};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 use super::directory::socket;
 use super::monitor::CALL_TIMEOUT;
@@ -117,7 +117,7 @@ impl Monitor {
             what: "accept a file",
             status: Box::new(tonic::Status::internal(why)),
         };
-        let url: VolumeUrl = volume
+        let url: VolumeAddress = volume
             .parse()
             .map_err(|error| refused(format!("{error}")))?;
         if url.kind().is_served() {

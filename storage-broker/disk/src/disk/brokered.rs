@@ -66,7 +66,7 @@ impl BrokeredDisk {
         dialer: &Dialer,
         is_beside_owner: bool,
     ) -> Result<BrokeredDisk, OpenError> {
-        let lun = spec.volume.address().into_lun();
+        let lun = spec.volume.clone().into_lun();
         let (volume, path) = (spec.volume.to_string(), spec.path.clone());
         let found = async {
             let connection = dial(dialer, spec.relay.as_ref(), spec.call_timeout).await?;

@@ -27,7 +27,7 @@ use super::{
 use crate::dialer::Dialer;
 use crate::latency::LatencyHistogram;
 use crate::nfs::Credential;
-use crate::volume::{NfsUrl, VolumeUrl};
+use crate::volume::{NfsUrl, VolumeAddress};
 
 /// The capacity of the engine's request channel. Further senders wait.
 const QUEUE_MAX: usize = 256;
@@ -35,7 +35,7 @@ const QUEUE_MAX: usize = 256;
 /// A disk whose I/O carries the VM's fencing token, so that the storage server itself rejects a former owner.
 #[derive(Debug)]
 pub struct FencedDisk {
-    volume: VolumeUrl,
+    volume: VolumeAddress,
     size_bytes: AtomicU64,
     requests: mpsc::Sender<Request>,
     rekeys: mpsc::Sender<Rekey>,

@@ -184,7 +184,7 @@ impl LocalDisk {
 
     /// Opens only the file or device, before a process loses the right to do so. Returns `None` for a served volume. Blocks.
     pub fn open_file(spec: &DiskSpec) -> Result<Option<LocalFile>, OpenError> {
-        match &spec.volume.address() {
+        match &spec.volume {
             VolumeAddress::Nfs(_) | VolumeAddress::Session(_) | VolumeAddress::Lun(_) => Ok(None),
             VolumeAddress::Directory(directory) => open_in(directory, spec).map(Some),
             VolumeAddress::Device(url) => {

@@ -23,7 +23,7 @@ async fn server() -> ScriptedServer {
 }
 
 async fn disk(server: &ScriptedServer) -> Arc<dyn Disk> {
-    let volume = VolumeUrl::Nfs(server.url());
+    let volume = VolumeAddress::Nfs(server.url());
     let spec = DiskSpec::new(volume, DISK.parse().unwrap(), 1000, FIRST);
     open_disk(&spec, &Dialer::default()).await.unwrap()
 }
@@ -541,7 +541,7 @@ async fn uncommitted_limit_triggers_a_commit() {
 #[tokio::test]
 async fn missing_disk_is_named_in_the_error() {
     let server = server().await;
-    let volume = VolumeUrl::Nfs(server.url());
+    let volume = VolumeAddress::Nfs(server.url());
     let spec = DiskSpec::new(volume, "other.raw".parse().unwrap(), 1000, FIRST);
     let error = open_disk(&spec, &Dialer::default()).await.unwrap_err();
     assert!(error.to_string().contains("no disk `other.raw`"), "{error}");
@@ -551,7 +551,7 @@ async fn missing_disk_is_named_in_the_error() {
 async fn local_disk_reads_writes_holds_and_drains() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("d.raw"), vec![0; 8192]).unwrap();
-    let volume = VolumeUrl::Dir(directory.path().to_owned());
+    let volume = VolumeAddress::Directory(directory.path().to_owned());
     let spec = DiskSpec::new(volume, "d.raw".parse().unwrap(), 1000, FIRST);
     let disk = open_disk(&spec, &Dialer::default()).await.unwrap();
     disk.write(4096, block(3)).await.unwrap();
@@ -579,7 +579,7 @@ async fn local_disk_reads_writes_holds_and_drains() {
 async fn symlink_cannot_leave_the_volume() {
     let directory = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("/etc/hostname", directory.path().join("d.raw")).unwrap();
-    let volume = VolumeUrl::Dir(directory.path().to_owned());
+    let volume = VolumeAddress::Directory(directory.path().to_owned());
     let spec = DiskSpec::new(volume, "d.raw".parse().unwrap(), 1000, FIRST);
     assert!(open_disk(&spec, &Dialer::default()).await.is_err());
 }

@@ -396,7 +396,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let url = format!("nfs://127.0.0.1:{port}/export?mountport={port}").parse();
-        let crate::volume::VolumeUrl::Nfs(url) = url.unwrap() else {
+        let crate::volume::VolumeAddress::Nfs(url) = url.unwrap() else {
             panic!("no NFS address")
         };
         let task = tokio::spawn(async move {

@@ -14,7 +14,7 @@ use cluster_model::ids::{SnapshotId, Token};
 
 use super::*;
 use crate::disk::{Disk, DiskSpec, LocalDisk};
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 /// Deliberately not a multiple of the block size.
 const DISK_BYTES: u64 = BLOCK_BYTES * 600 + 512;
@@ -35,7 +35,7 @@ impl Fixture {
         let mut options = std::fs::File::options();
         let file = options.create(true).truncate(false).write(true).open(path);
         file.unwrap().set_len(size_bytes).unwrap();
-        let volume = VolumeUrl::Dir(self.directory.path().to_owned());
+        let volume = VolumeAddress::Directory(self.directory.path().to_owned());
         let spec = DiskSpec::new(volume, DiskPath::from_str(name).unwrap(), 1, Token(1));
         Arc::new(LocalDisk::open(&spec).await.unwrap())
     }

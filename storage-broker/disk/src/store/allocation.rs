@@ -25,7 +25,7 @@ impl Store {
         ranges: DataRanges,
         deadline_ns: u64,
     ) {
-        let VolumeAddress::Nfs(url) = volume.url.address() else {
+        let VolumeAddress::Nfs(url) = volume.url.clone() else {
             return;
         };
         let export = self.open_export(volume, &url);
@@ -60,7 +60,7 @@ impl Store {
     }
 
     async fn data_ranges(&self, volume: &VolumeRef, path: &DiskPath) -> Option<DataRanges> {
-        let VolumeAddress::Nfs(url) = volume.url.address() else {
+        let VolumeAddress::Nfs(url) = volume.url.clone() else {
             return None;
         };
         let export = self.open_export(volume, &url);

@@ -232,7 +232,7 @@ impl Volume for BrokeredVolume {
     }
 
     fn files(&self) -> Result<&dyn Files> {
-        let lun = self.reference.url.address().into_lun();
+        let lun = self.reference.url.clone().into_lun();
         match lun.filter(|lun| lun.is_whole) {
             Some(lun) => Err(VolumeError::Device(DeviceError::NoFiles {
                 path: lun.device.path,

@@ -67,7 +67,7 @@ impl Store {
         if data.len() != HEARTBEAT_BYTES as usize {
             return Err(HeartbeatError::Length(data.len()));
         }
-        match &volume.url.address() {
+        match &volume.url {
             VolumeAddress::Nfs(url) => {
                 Ok(self.export(volume, url).await?.write(slot, data).await?)
             }
@@ -87,7 +87,7 @@ impl Store {
         volume: &VolumeRef,
         slot: HeartbeatSlot,
     ) -> Result<Option<Bytes>> {
-        let data = match &volume.url.address() {
+        let data = match &volume.url {
             VolumeAddress::Nfs(url) => self.export(volume, url).await?.read(&slot).await?,
             VolumeAddress::Device(_) | VolumeAddress::Directory(_) => {
                 return Err(HeartbeatError::Unsupported);

@@ -408,10 +408,10 @@ mod tests {
     use super::*;
     use crate::nfs::scripted_server::ScriptedServer;
     use crate::store::Store;
-    use crate::volume::VolumeUrl;
+    use crate::volume::VolumeAddress;
 
     fn reference(server: &ScriptedServer) -> VolumeRef {
-        let url = VolumeUrl::Nfs(server.url());
+        let url = VolumeAddress::Nfs(server.url());
         VolumeRef::parse(&url.to_string(), "", "cluster-one", 50_000).unwrap()
     }
 

@@ -116,3 +116,24 @@ fn identity_round_trips_and_may_be_empty() {
     assert_eq!(Identity::from_json(b"").unwrap(), None);
     assert!(Identity::from_json(b"{\"x\":").is_err());
 }
+
+#[test]
+fn an_address_keeps_its_text_and_its_kind() {
+    for (text, kind) in [
+        ("nfs://nas/srv?tls=off", VolumeKind::Nfs),
+        ("smb://[::1]:1445/My%20VMs/a?kdc=b", VolumeKind::Smb),
+        ("rbd:vms/a?mon=b,c", VolumeKind::Rbd),
+        ("lun:/dev/sdb?id=1", VolumeKind::Lun),
+        ("dev:/dev/sdb?fence=scsi-pr", VolumeKind::ReservedDevice),
+        ("dev:/dev/lun:0?id=1", VolumeKind::Device),
+        ("dir:/srv", VolumeKind::Directory),
+    ] {
+        let address: VolumeAddress = text.parse().unwrap();
+        assert_eq!(address.to_string(), text);
+        assert_eq!([address.kind(), VolumeKind::of(text)], [kind; 2], "{text}");
+        let is_lun = address.clone().into_lun().is_some();
+        assert_eq!(is_lun, kind.has_lun_server(), "{text}");
+        let is_session = address.into_session().is_some();
+        assert_eq!(is_session, kind.has_account(), "{text}");
+    }
+}

@@ -2,14 +2,14 @@ use std::str::FromStr;
 
 use super::*;
 use crate::disk::{DiskSpec, LocalDisk};
-use crate::volume::{DiskPath, VolumeUrl};
+use crate::volume::{DiskPath, VolumeAddress};
 
 const MIB: u64 = 1 << 20;
 
 async fn disk(directory: &tempfile::TempDir, size_bytes: u64) -> Arc<WatchedDisk> {
     let file = std::fs::File::create(directory.path().join("a.raw")).unwrap();
     file.set_len(size_bytes).unwrap();
-    let volume = VolumeUrl::Dir(directory.path().to_owned());
+    let volume = VolumeAddress::Directory(directory.path().to_owned());
     let path = DiskPath::from_str("a.raw").unwrap();
     let spec = DiskSpec::new(volume, path, 1, Token(1));
     let disk = LocalDisk::open(&spec).await.unwrap();

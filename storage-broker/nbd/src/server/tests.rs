@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cluster_model::ids::Token;
 use storage_disk::dialer::Dialer;
 use storage_disk::disk::{DiskSpec, Extent, open_disk};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use super::*;
@@ -27,7 +27,7 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let file = std::fs::File::create(directory.path().join("d.raw")).unwrap();
         file.set_len(SIZE).unwrap();
-        let volume = VolumeUrl::Dir(directory.path().to_owned());
+        let volume = VolumeAddress::Directory(directory.path().to_owned());
         let spec = DiskSpec::new(volume, "d.raw".parse().unwrap(), 1000, Token(5));
         let disk = open_disk(&spec, &Dialer::default()).await.unwrap();
         Fixture {

@@ -17,7 +17,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::nfs::{MountError, mount};
 use storage_disk::tls::starttls::{QUESTION_BYTES, STARTTLS};
 use storage_disk::tls::{ALPN, CA_BYTES_MAX, ClientTls, ClientTlsError, certificates, provider};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 const SOON: Duration = host_util::testing::PATIENCE;
 
@@ -149,7 +149,7 @@ fn record(xid: u32, words: &[u32]) -> Vec<u8> {
 }
 
 fn url(address: SocketAddr) -> storage_disk::volume::NfsUrl {
-    let VolumeUrl::Nfs(url) = format!("nfs://{address}/?tls=require").parse().unwrap() else {
+    let VolumeAddress::Nfs(url) = format!("nfs://{address}/?tls=require").parse().unwrap() else {
         panic!("no NFS address")
     };
     url
@@ -361,7 +361,7 @@ async fn pinned_root_needs_no_mount_service() {
     let text = format!("nfs://{}/?tls=require", secure.addr);
     let volume = VolumeRef::parse(&text, &authority, "cluster-one", 50_000).unwrap();
     let pinned = store.pin(&volume).await.unwrap();
-    let VolumeUrl::Nfs(mut url) = pinned.url.clone() else {
+    let VolumeAddress::Nfs(mut url) = pinned.url.clone() else {
         panic!("no NFS address")
     };
     assert!(url.root.is_some() && pinned.url.to_string().contains("&root="));

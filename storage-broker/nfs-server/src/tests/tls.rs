@@ -31,7 +31,7 @@ async fn secure(root: &TempDir, more: impl FnOnce(&mut TlsArgs)) -> (Server, Str
 }
 
 async fn connect_with(server: &Server, tls: ClientTls) -> Result<NfsClient, String> {
-    let VolumeUrl::Nfs(url) = format!("{}?tls=require", server.url()).parse().unwrap() else {
+    let VolumeAddress::Nfs(url) = format!("{}?tls=require", server.url()).parse().unwrap() else {
         panic!("an NFS volume")
     };
     let dialer = Dialer::default().with_tls(Some(tls));

@@ -1,6 +1,6 @@
 //! A TCP link between one host and its storage server, which a test can stall and break.
 
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -15,14 +15,14 @@ pub struct Link {
 
 impl Link {
     pub async fn to_nfs(url: &str) -> Link {
-        let VolumeUrl::Nfs(mut url) = url.parse().unwrap() else {
+        let VolumeAddress::Nfs(mut url) = url.parse().unwrap() else {
             panic!("not NFS")
         };
         let server = (url.host.clone(), url.nfs_port());
         url.mount_port.get_or_insert(server.1);
         let through = |port| {
             url.port = Some(port);
-            VolumeUrl::Nfs(url).to_string()
+            VolumeAddress::Nfs(url).to_string()
         };
         Link::to(server, through).await
     }

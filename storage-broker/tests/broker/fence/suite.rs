@@ -15,7 +15,7 @@ use storage_disk::disk::{Disk, DiskSpec, DiskState, DrainError, Drained, RekeyRe
 use storage_disk::fence::{DISK_MODE, claimant, data_credential};
 use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{FileHandle, NfsClient, Stable, Status, mount};
-use storage_disk::volume::{IDENTITY_FILE, VolumeUrl};
+use storage_disk::volume::{IDENTITY_FILE, VolumeAddress};
 use tokio::sync::Semaphore;
 use tonic::Code;
 
@@ -85,7 +85,7 @@ async fn fixture() -> (Storage, Daemon) {
 }
 
 async fn open(storage: &Storage, path: &str, uid: u32, token: u32) -> Arc<dyn Disk> {
-    let volume: VolumeUrl = storage.url.parse().unwrap();
+    let volume: VolumeAddress = storage.url.parse().unwrap();
     let spec = DiskSpec {
         tls: client_tls(&storage.url),
         ..DiskSpec::new(volume, path.parse().unwrap(), uid, Token(token))
@@ -267,7 +267,7 @@ const UNFINISHED: &str = ".baton-d.raw.new";
 /// Creates a leftover file with token 3 and some data.
 async fn left_behind(storage: &Storage, name: &str, mode: u32) -> (NfsClient, FileHandle) {
     let token = Token(3);
-    let VolumeUrl::Nfs(url) = storage.url.parse().unwrap() else {
+    let VolumeAddress::Nfs(url) = storage.url.parse().unwrap() else {
         panic!("not NFS")
     };
     let dialer = Dialer::default().with_tls(client_tls(&storage.url));
@@ -336,7 +336,7 @@ async fn late_resize_cannot_truncate() {
     assert!(daemon.claim(url, "d.raw", 5).await.acknowledged);
     daemon.client.grow_disk(grow(4 * MIB, 5)).await.unwrap();
 
-    let VolumeUrl::Nfs(address) = url.parse().unwrap() else {
+    let VolumeAddress::Nfs(address) = url.parse().unwrap() else {
         panic!("not NFS")
     };
     let dialer = Dialer::default().with_tls(client_tls(url));

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use clap::Parser;
 use cluster_model::replicated::settings::Settings;
 use cluster_model::{Command, Desired, LogIndex, Name, Rule, VmSpec, parse_mac};
-use storage_disk::volume::{DiskPath, VolumeUrl};
+use storage_disk::volume::{DiskPath, VolumeAddress};
 use vmm::builtin::devices::virtio::net::MacAddress;
 use vmm::spec::{MachineFile, ValidatedSpec};
 
@@ -102,7 +102,7 @@ fn settings(text: &[u8]) {
 
 /// Checks that parsed values survive formatting and parsing again.
 fn words(text: &str) {
-    if let Ok(url) = text.parse::<VolumeUrl>() {
+    if let Ok(url) = text.parse::<VolumeAddress>() {
         assert_eq!(url.to_string().parse(), Ok(url), "another volume");
     }
     if let Ok(path) = text.parse::<DiskPath>() {

@@ -19,7 +19,7 @@ use storage_disk::nfs::client::SetAttributes;
 use storage_disk::nfs::{FileHandle, NfsClient, Stable, mount};
 use storage_disk::relay::Relay;
 use storage_disk::tls::ClientTls;
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 use tests::figures;
 use tests::storage_bench::{NfsServer, Process, at_once, program};
 
@@ -124,10 +124,10 @@ impl Server {
         } else {
             ("", "")
         };
-        let volume: VolumeUrl = format!("{}{query}", self.nfs.url).parse()?;
+        let volume: VolumeAddress = format!("{}{query}", self.nfs.url).parse()?;
         let dialer = Dialer::default().with_tls(ClientTls::of_volume(&volume, authority)?);
         let dialer = dialer.through((way == AccessPath::Redirected).then(|| self.relay.clone()));
-        let VolumeUrl::Nfs(url) = volume else {
+        let VolumeAddress::Nfs(url) = volume else {
             bail!("not an NFS volume: {}", self.nfs.url)
         };
         Ok(mount(&url, &dialer, CALL_TIMEOUT).await?)

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use storage_disk::disk::{DiskError, DiskSpec, DrainError, Drained, Extent, LocalDisk, RekeyError};
-use storage_disk::volume::VolumeUrl;
+use storage_disk::volume::VolumeAddress;
 
 use super::*;
 
@@ -13,7 +13,7 @@ const FRAGMENTED_BLOCKS: u64 = 8 * EXACT_QUERIES_MAX;
 /// Opens a file with two blocks of data.
 async fn small_file(directory: &Path) -> Arc<dyn Disk> {
     std::fs::write(directory.join("a.raw"), vec![1_u8; 2 * BLOCK as usize]).unwrap();
-    let volume = VolumeUrl::Dir(directory.to_owned());
+    let volume = VolumeAddress::Directory(directory.to_owned());
     let spec = DiskSpec::new(volume, "a.raw".parse().unwrap(), 1, Token(1));
     Arc::new(LocalDisk::open(&spec).await.unwrap())
 }

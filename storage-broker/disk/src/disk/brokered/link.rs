@@ -16,7 +16,7 @@ use crate::disk::{DiskSpec, DiskState, DiskStatus, RekeyError, RekeyReason};
 use crate::lun::connection::{CallError, Connection};
 use crate::lun::wire::{Answer, Failure, FileInfo, Request};
 use crate::relay::Relay;
-use crate::volume::VolumeUrl;
+use crate::volume::VolumeAddress;
 
 /// The pause between connection attempts. A new route ends it.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ const REROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Link {
-    pub(super) volume: VolumeUrl,
+    pub(super) volume: VolumeAddress,
     pub(super) file: LunFileId,
     /// Whether the storage fences sessions, so that no write may follow another on a new connection without a re-key.
     pub(super) has_sessions: bool,

@@ -89,7 +89,7 @@ async fn local_disk_punches_and_reports_holes() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("d.raw");
     std::fs::write(&file, vec![1; 4 * MIB as usize]).unwrap();
-    let volume = VolumeUrl::Dir(directory.path().to_owned());
+    let volume = VolumeAddress::Directory(directory.path().to_owned());
     let spec = DiskSpec::new(volume, "d.raw".parse().unwrap(), 1000, FIRST);
     let disk = open_disk(&spec, &Dialer::default()).await.unwrap();
     let extent = |length, zeroes| Extent { length, zeroes };

@@ -42,7 +42,7 @@ impl Volume for DirVolume {
     }
 
     async fn pinned_url(&self) -> Result<VolumeAddress> {
-        Ok(self.reference.url.address())
+        Ok(self.reference.url.clone())
     }
 
     async fn adopt(&self, volume_uuid: &str) -> Result<(Adopted, String)> {
