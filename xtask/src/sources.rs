@@ -9,8 +9,6 @@ mod replay;
 #[cfg(test)]
 mod safeguards;
 #[cfg(test)]
-mod state_copies;
-#[cfg(test)]
 mod wording;
 
 use std::collections::BTreeMap;

@@ -111,7 +111,7 @@ impl World {
         for migration in active.map(|known| known.id).collect::<Vec<MigrationId>>() {
             self.cutover(migration);
         }
-        for vm in self.state.vms.keys().copied().collect::<Vec<_>>() {
+        for vm in self.state.vms.records().map(|it| it.id).collect::<Vec<_>>() {
             match (self.node_of(vm), self.vm(vm).desired) {
                 (Some(node), Desired::Stopped) => {
                     self.done(Command::Release {

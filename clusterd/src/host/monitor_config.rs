@@ -462,7 +462,7 @@ mod tests {
     #[test]
     fn file_reflects_record_and_confinement() {
         let state = state();
-        let vm = state.vms.values().next().expect("the machine was let in");
+        let vm = state.vms.records().next().expect("the machine was let in");
         let host_context = HostContext {
             node: NodeId(1),
             address: "127.0.0.9".parse().unwrap(),
@@ -529,7 +529,7 @@ mod tests {
         use cluster_model::replicated::state::{Network, VlanSet};
 
         let mut state = state();
-        let mut vm = Vm::clone(state.vms.values().next().unwrap());
+        let mut vm = Vm::clone(state.vms.records().next().unwrap());
         vm.spec.nics[0].trunks = VlanSet(vec![(10, 20)]);
         for (vlan, is_trunk) in [(None, true), (Some(30), false)] {
             let network = Network {

@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_history_follows_its_vm_through_a_migration_and_a_change_of_leader() {
         let (state, mut observed) = cluster("b");
-        let vm = *state.vms.keys().next().unwrap();
+        let vm = state.vms.records().next().unwrap().id;
         let nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
         let (source, destination) = (CpuHistories::default(), CpuHistories::default());
         for minute in 0..30 {

@@ -205,7 +205,7 @@ pub async fn render_views(state: &ClusterState) {
         let _ = Admin::node_drain_status(&service, local(drained)).await;
         why(&service, format!("node/{node}")).await;
     }
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         why(&service, format!("vm/{}", vm.name)).await;
     }
     for migration in state.migrations.keys() {

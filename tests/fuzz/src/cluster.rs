@@ -174,7 +174,7 @@ pub fn decide_everything(state: &ClusterState) {
     };
     let observed = Observed {
         nodes: state.nodes.keys().map(load).collect(),
-        vm_cpu_milli: state.vms.keys().map(|vm| (*vm, 500)).collect(),
+        vm_cpu_milli: state.vms.records().map(|vm| (vm.id, 500)).collect(),
         ..Observed::default()
     };
     failover::plan(state, &observed);
@@ -233,7 +233,7 @@ pub fn decide_everything(state: &ClusterState) {
         }
     }
     let fleet = Fleet::new(state, &observed, Count::Open);
-    for vm in state.vms.values() {
+    for vm in state.vms.records() {
         let _ = best_node_in(&fleet, vm, &BTreeSet::new());
         failover::why_not_running(state, vm);
         state.settle(vm, 0);

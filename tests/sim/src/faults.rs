@@ -381,7 +381,8 @@ impl World {
         }
         self.set_leases(LEASES[0]);
         self.clear_rules();
-        for (vm, known) in state.vms.iter() {
+        for known in state.vms.records() {
+            let vm = &known.id;
             // End a disk export first; the next round starts the VM.
             self.ask_for(if known.exported {
                 Command::ExportDisks {

@@ -210,8 +210,8 @@ pub fn forgotten(world: &mut World, node: usize) {
         return;
     }
     let before = GroundTruth::new(&truth.log[..kept]);
-    let deleted = |vm: &&VmId| !truth.state.vms.contains_key(vm);
-    let undeleted: Vec<VmId> = before.state.vms.keys().filter(deleted).copied().collect();
+    let ids = before.state.vms.records().map(|it| it.id);
+    let undeleted: Vec<VmId> = ids.filter(|it| !truth.state.vms.contains_key(it)).collect();
     truth.undeleted.extend(undeleted);
     let migrations = &before.state.migrations;
     truth.ended.retain(|id, _| {

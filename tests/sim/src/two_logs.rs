@@ -157,7 +157,7 @@ impl History {
     }
 
     fn vm(&self, side: usize) -> Option<Vm> {
-        self.logs[side].vms.values().next().cloned()
+        self.logs[side].vms.records().next().cloned()
     }
 
     fn step(&mut self, is_faulty: bool) -> Result<(), String> {

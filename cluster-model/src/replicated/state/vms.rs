@@ -8,8 +8,8 @@ mod keys;
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Map;
-use std::ops::{Deref, Index};
-use std::sync::{Arc, OnceLock};
+use std::ops::Index;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -25,8 +25,6 @@ type Records<'a> = Map<btree_map::Values<'a, VmId, Arc<Vm>>, fn(&Arc<Vm>) -> &Vm
 #[derive(Clone, Debug, Default)]
 pub struct Vms {
     all: BTreeMap<VmId, Arc<Vm>>,
-    /// The copy that [`Deref`] returns, until the next change.
-    plain: OnceLock<Arc<BTreeMap<VmId, Vm>>>,
     owned: BTreeMap<NodeId, BTreeSet<VmId>>,
     named: Arc<BTreeMap<Name, VmId>>,
     /// The keys of every VM that is not in `borrowed`.
@@ -58,7 +56,7 @@ impl Vms {
         self.all.is_empty()
     }
 
-    /// All VMs, by ID. Unlike the iterators of the [`Deref`] target, this copies nothing.
+    /// All VMs, by ID.
     pub fn records(&self) -> Records<'_> {
         let record: fn(&Arc<Vm>) -> &Vm = |vm| vm.as_ref();
         self.all.values().map(record)
@@ -91,7 +89,6 @@ impl Vms {
 
     /// Borrows all VMs, with the restrictions of [`Vms::get_mut`].
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Vm> {
-        self.plain.take();
         self.index.clear();
         self.borrowed = self.all.keys().copied().collect();
         self.all.values_mut().map(Arc::make_mut)
@@ -108,7 +105,6 @@ impl Vms {
     }
 
     fn unindex(&mut self, id: VmId) {
-        self.plain.take();
         if let Some(vm) = self.all.get(&id)
             && self.borrowed.insert(id)
         {
@@ -220,23 +216,6 @@ where
     }
 }
 
-/// Serves programs that were written for earlier releases. It copies every record, so add a method above instead.
-/// A method that hides one of the map's must have the same signature.
-impl Deref for Vms {
-    type Target = BTreeMap<VmId, Vm>;
-
-    fn deref(&self) -> &BTreeMap<VmId, Vm> {
-        let copy = || {
-            self.all
-                .iter()
-                .map(|(id, vm)| (*id, Vm::clone(vm)))
-                .collect()
-        };
-        let plain: &Arc<BTreeMap<VmId, Vm>> = self.plain.get_or_init(|| Arc::new(copy()));
-        plain.as_ref()
-    }
-}
-
 impl PartialEq for Vms {
     fn eq(&self, other: &Vms) -> bool {
         self.all == other.all
@@ -276,7 +255,7 @@ mod tests {
         let read: Vms = crate::json::decode(text.as_bytes()).unwrap();
         for vms in [&world.state.vms, &read] {
             for node in &nodes {
-                let through_all = vms.values().filter(|vm| vm.ownership.owner == Some(*node));
+                let through_all = vms.records().filter(|vm| vm.ownership.owner == Some(*node));
                 assert!(vms.owned_by(*node).eq(through_all));
             }
             assert_eq!(vms.named(&name("a")).map(|vm| vm.id), Some(a));
@@ -316,29 +295,6 @@ mod tests {
             let is_copied = |id: &&VmId| !std::ptr::eq(&before.vms[*id], &world.state.vms[*id]);
             assert_eq!(vms.iter().filter(is_copied).count(), 1);
             assert_eq!(before.vms[&vms[0]].ownership.owner, None);
-            assert!(world.state.vms.plain.get().is_none());
         }
-    }
-
-    #[test]
-    fn the_released_map_follows_each_change() {
-        let mut world = World::new(1, 1_024);
-        let id = world.create("a", 64);
-        let vms = &mut world.state.vms;
-        let check = |vms: &Vms| {
-            let _: btree_map::Keys<'_, VmId, Vm> = vms.keys();
-            let _: btree_map::Iter<'_, VmId, Vm> = vms.iter();
-            let values: btree_map::Values<'_, VmId, Vm> = vms.values();
-            assert!(values.eq(vms.records()));
-        };
-        check(vms);
-        vms.get_mut(&id).unwrap().spec.priority += 1;
-        check(vms);
-        vms.values_mut().for_each(|vm| vm.spec.priority += 1);
-        check(vms);
-        let vm = vms.remove(&id).unwrap();
-        check(vms);
-        vms.insert(id, vm);
-        check(vms);
     }
 }

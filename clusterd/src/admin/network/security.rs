@@ -134,7 +134,7 @@ mod tests {
             ..NicSpec::default()
         };
         nic.security.addresses.push("10.0.0.0/24".parse().unwrap());
-        let mut spec = state.vms.values().next().unwrap().spec.clone();
+        let mut spec = state.vms.records().next().unwrap().spec.clone();
         spec.nics.push(nic);
         let error = accept(&state, &who, None, &mut spec).unwrap_err();
         assert!(error.message().contains("bridge br9"), "{error}");

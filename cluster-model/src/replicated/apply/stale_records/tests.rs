@@ -181,7 +181,7 @@ fn a_vm_on_a_lost_volume_can_be_given_up_without_a_deletion() {
         let mut scene = recovered(4);
         scene.world.done(command);
         assert_eq!(scene.kept(), [true, true]);
-        assert!(scene.world.state.vms.values().all(|vm| vm.stale.is_none()));
+        assert!(scene.world.state.vms.records().all(|vm| vm.stale.is_none()));
     }
 }
 

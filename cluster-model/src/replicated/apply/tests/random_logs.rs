@@ -31,7 +31,7 @@ fn command(world: &World, (kind, a, b, c): Step) -> Command {
     let state = &world.state;
     // Mostly what can be done, sometimes what cannot.
     let vm = pick(
-        state.vms.values().filter(|vm| {
+        state.vms.records().filter(|vm| {
             let record = &vm.ownership;
             match kind % 30 {
                 _ if c % 8 == 0 => true,
@@ -268,7 +268,7 @@ impl Oracle {
             }
             _ => {}
         }
-        for vm in after.vms.values() {
+        for vm in after.vms.records() {
             if let Some(owner) = vm.ownership.owner {
                 let node = after.nodes.get(&owner).expect("an owner is a node");
                 assert!(
@@ -282,7 +282,7 @@ impl Oracle {
         let leases: Vec<_> = after.leases().collect();
         assert_eq!(
             leases.len(),
-            after.vms.values().map(|vm| vm.disks.len()).sum::<usize>()
+            after.vms.records().map(|vm| vm.disks.len()).sum::<usize>()
         );
         for lease in leases {
             let record = &after.vms[&lease.vm].ownership;
@@ -303,7 +303,7 @@ impl Oracle {
             Some(MigrationState::Active { reserved, .. }) => Some(*reserved),
             _ => None,
         };
-        for vm in after.vms.values() {
+        for vm in after.vms.records() {
             let old = before.vms.get(&vm.id).map(|vm| &vm.ownership);
             let new = &vm.ownership;
             assert!(new.image <= new.token);

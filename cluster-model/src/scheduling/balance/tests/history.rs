@@ -82,7 +82,7 @@ fn replay(
 ) -> Outcome {
     let mut cluster = cluster(nodes, (0..nodes * 10).map(|vm| (vm % nodes, 0, 0)));
     let (mut state, mut observed) = cluster.to_cluster().unwrap();
-    let ids: Vec<VmId> = state.vms.keys().copied().collect();
+    let ids: Vec<VmId> = state.vms.records().map(|it| it.id).collect();
     let mut records = vec![(Average::default(), CpuHistory::default()); ids.len()];
     let (mut trigger, mut moved_at_ms) = (Trigger::default(), BTreeMap::new());
     let mut outcome = Outcome::default();

@@ -230,7 +230,7 @@ async fn populate(log: &Log) -> anyhow::Result<()> {
     let tokens = || -> Vec<_> {
         log.state()
             .vms
-            .values()
+            .records()
             .map(|vm| (vm.id, vm.ownership.token))
             .collect()
     };

@@ -118,7 +118,7 @@ fn baton(trace: &[Minute], placement: &[usize], with_history: bool) -> anyhow::R
     }
     // IDs ascend in the order of the description.
     let (mut state, mut observed) = cluster.to_cluster()?;
-    let ids: Vec<VmId> = state.vms.keys().copied().collect();
+    let ids: Vec<VmId> = state.vms.records().map(|it| it.id).collect();
     let number = |name: &Name| name.as_str()[1..].parse::<usize>();
     let mut trigger = Trigger::default();
     replay(trace, placement, |minute, hosts| {

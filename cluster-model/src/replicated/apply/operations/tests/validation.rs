@@ -64,7 +64,15 @@ fn client_timeout_removes_the_test_vm() {
     let owner = scene.world.vm(vm).ownership.owner.unwrap();
     scene.world.lose(owner);
     scene.settle();
-    assert!(scene.world.state.vms.keys().eq([&scene.vm]));
+    assert!(
+        scene
+            .world
+            .state
+            .vms
+            .records()
+            .map(|it| it.id)
+            .eq([scene.vm])
+    );
     assert_eq!(kept_files(&scene), [false]);
 }
 
