@@ -58,7 +58,7 @@ pub struct Args {
     #[arg(long)]
     keep: bool,
     /// The directory for the demo cluster, which must be new or empty.
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long = "dir", value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
     /// Run the demo with a VM that boots from a copy of this qcow2 or raw disk image, such as a
     /// cloud image. Requires QEMU.

@@ -158,9 +158,6 @@ pub struct Args {
         help_heading = GLOBAL
     )]
     output: output::OutputOption,
-    /// Shortcut for --output json.
-    #[arg(long, global = true, hide = true)]
-    json: bool,
     /// Accept the node's last known state, even if no quorum confirms it.
     #[arg(long, global = true, help_heading = GLOBAL)]
     stale_ok: bool,
@@ -220,22 +217,14 @@ enum Command {
     Version,
 }
 
-/// Parses and runs the command line, and returns an [`exit`] code.
-pub fn main() -> ExitCode {
-    main_with_version(env!("CARGO_PKG_VERSION"))
-}
-
-/// Runs like [`main`], with `version` as the text that follows the program's name in `--version`.
-pub fn main_with_version(version: &'static str) -> ExitCode {
+/// Parses and runs the command line, and returns an [`exit`] code. `--version` prints `version`.
+pub fn main(version: &'static str) -> ExitCode {
     let matches = match Args::command().version(version).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => return usage_error(&error),
     };
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     args.timeout_given = matches.value_source("timeout") == Some(ValueSource::CommandLine);
-    if args.json {
-        args.output = output::OutputOption::Json;
-    }
     let output = args.output.take_effect();
     if !args.stale_ok {
         client::ask_confirmed();
@@ -396,7 +385,7 @@ mod tests {
             "cluster init lab --fast",
             "cluster ca show",
             "cluster ca rotate --root --recovery-key-file /k",
-            "cluster trust add east --ca /ca.pem",
+            "cluster trust add east --ca-file /ca.pem",
             "cluster trust remove east",
             "node add n2 --ttl 30m --role witness",
             "node join-tokens list",
@@ -409,17 +398,15 @@ mod tests {
             "token sessions",
             "user set ann --password-stdin",
             "audit --since 1h --actor ada --object vm/web-1 --limit 5",
-            "context add lab n1:7440,n2:7440 --token-file /t --no-check",
+            "context add lab n1:7440,n2:7440 --token-file /t --skip-check",
             "context use lab",
             "-C lab status",
             "status -C lab",
-            "status --json --stale-ok",
+            "status -o json --stale-ok",
             "vm start web-1 --timeout 10m",
-            "vm ls",
-            "vm rm web-1",
-            "vm rm web-1 --purge",
+            "vm delete web-1 --purge",
             "volume trash restore vol-a web-8-0.raw",
-            "volume trash restore --vm web --deletion 12 --as old",
+            "volume trash restore --vm web --deletion 12 --new-name old",
             "completion bash",
         ] {
             let words = std::iter::once("clusterctl").chain(line.split(' '));
@@ -438,13 +425,12 @@ mod tests {
             "login --password secret",
             "login --new-password-file f",
             "user set ann",
-            "user set ann --disable --enable",
-            "sign-in oidc set --group-tags shop",
+            "auth oidc set --group-tags shop",
             "audit --limit 0",
             "vm delete web --purge --keep-disks",
             "volume trash restore",
             "volume trash restore vol-a",
-            "volume trash restore vol-a web-8-0.raw --as old",
+            "volume trash restore vol-a web-8-0.raw --new-name old",
             "status --token a --token-file b",
         ] {
             let words = std::iter::once("clusterctl").chain(line.split(' '));

@@ -9,5 +9,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    clusterctl::main_with_version(build_version::version!())
+    clusterctl::main(build_version::version!())
 }

@@ -1,7 +1,5 @@
 //! Prints tables, JSON and YAML, and formats sizes and durations. Control characters are escaped here.
 
-mod deprecated;
-
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,7 +8,6 @@ pub use proto::instant::utc;
 use serde::Serialize;
 use user_text::escape;
 
-use self::deprecated::with_deprecated_fields;
 use crate::client::CliError;
 
 /// The output format, as commands see it.
@@ -68,7 +65,7 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     if is_yaml() {
         return Ok(out.write_all(yaml(value)?.as_bytes())?);
     }
-    let text = serde_json::to_string_pretty(&with_deprecated_fields(value)?)?;
+    let text = serde_json::to_string_pretty(value)?;
     writeln!(out, "{}", escape::json(&text))?;
     Ok(())
 }
@@ -80,7 +77,7 @@ pub fn json_line(value: &impl Serialize) -> Result<(), CliError> {
         // A line of JSON is a YAML document too.
         write!(out, "--- ")?;
     }
-    let text = serde_json::to_string(&with_deprecated_fields(value)?)?;
+    let text = serde_json::to_string(value)?;
     writeln!(out, "{}", escape::json(&text))?;
     out.flush()?;
     Ok(())

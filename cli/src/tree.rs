@@ -1,8 +1,7 @@
 //! The command tree: one table that gives each command its path, handler and description.
 //!
-//! A row for a subcommand or an option takes precedence over the row of its parent.
+//! A row for a subcommand takes precedence over the row of its parent.
 
-mod grammar;
 pub(crate) mod help;
 #[cfg(test)]
 mod tests;
@@ -43,7 +42,6 @@ fn rows() -> Vec<Row> {
 
         group("vm", vm::run, "Create, run, change, migrate, back up and restore VMs"),
         command("vm list", vm::listing::run, "List VMs, with optional filters and columns"),
-        options("vm delete", vm::delete_with),
         command("vm each", async |c: &Context, args| vm::each::run(c, args, parse).await,
             "Run a `vm` command for several VMs, selected by name, tag or node\n\n\
             A VM must match every kind of selector that is given. A failure does not stop the others, and the exit \
@@ -65,7 +63,6 @@ fn rows() -> Vec<Row> {
 
         group("volume", volume::run, "Manage storage volumes, their disk files and the trash"),
         command("volume show", volume::show::run, "Show a volume's state, capacity, fencing and VMs"),
-        options("volume add", volume::run_with),
         command("volume set", volume::set::run,
             "Change a volume's address, credentials, nodes or servers"),
         group("volume trash", volume::trash::run, "List, restore or permanently delete the disks in the trash"),
@@ -132,7 +129,6 @@ fn rows() -> Vec<Row> {
         command("migrate", vm::migrate, "Live-migrate a VM to another node (same as `vm migrate`)"),
 
         group("dev", dev::run, "Run a test cluster on this host"),
-        options("dev up", dev::run_with),
         command("demo", demo::run, "Demonstrate a migration, a drain and a failover on this host"),
     ]
 }
@@ -143,13 +139,12 @@ struct VmName {
     name: String,
 }
 
-/// Receives the matches of a command's parent, and those of the command.
-type Parser = Box<dyn Fn(&ArgMatches, &ArgMatches) -> Result<Action, clap::Error>>;
+type Parser = Box<dyn Fn(&ArgMatches) -> Result<Action, clap::Error>>;
 
 struct Row {
     /// One or two words.
     path: &'static str,
-    description: Option<&'static str>,
+    description: &'static str,
     define: fn(Command) -> Command,
     parse: Parser,
 }
@@ -161,9 +156,9 @@ where
 {
     Row {
         path,
-        description: Some(description),
+        description,
         define: A::augment_args,
-        parse: Box::new(move |_, own| Ok(Action::new(path, run, A::from_arg_matches(own)?))),
+        parse: Box::new(move |own| Ok(Action::new(path, run, A::from_arg_matches(own)?))),
     }
 }
 
@@ -174,30 +169,13 @@ where
 {
     Row {
         path,
-        description: Some(description),
+        description,
         define: |group| {
             S::augment_subcommands(group)
                 .subcommand_required(true)
                 .arg_required_else_help(true)
         },
-        parse: Box::new(move |_, own| Ok(Action::new(path, run, S::from_arg_matches(own)?))),
-    }
-}
-
-/// Further options `A` for a variant of the released enum `S`.
-fn options<S, A>(path: &'static str, run: impl Handler<(S, A)>) -> Row
-where
-    S: Subcommand + Send + Sync + 'static,
-    A: Args + Send + Sync + 'static,
-{
-    Row {
-        path,
-        description: None,
-        define: A::augment_args,
-        parse: Box::new(move |parent, own| {
-            let args = (S::from_arg_matches(parent)?, A::from_arg_matches(own)?);
-            Ok(Action::new(path, run, args))
-        }),
+        parse: Box::new(move |own| Ok(Action::new(path, run, S::from_arg_matches(own)?))),
     }
 }
 
@@ -221,14 +199,11 @@ impl Row {
     }
 
     fn describe(&self, command: Command) -> Command {
-        let Some(text) = self.description else {
-            return command;
-        };
-        match text.split_once("\n\n") {
+        match self.description.split_once("\n\n") {
             Some((summary, details)) => command
                 .about(summary)
                 .long_about(format!("{summary}.\n\n{details}")),
-            None => command.about(text).long_about(None),
+            None => command.about(self.description).long_about(None),
         }
     }
 }
@@ -243,7 +218,7 @@ fn parse(words: &[&str]) -> Result<Action, clap::Error> {
 impl Subcommand for Action {
     fn augment_subcommands(root: Command) -> Command {
         let add = |root, row: Row| row.add_to(root, row.path);
-        grammar::apply(rows().into_iter().fold(root, add), "")
+        rows().into_iter().fold(root, add)
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {
@@ -260,11 +235,11 @@ impl FromArgMatches for Action {
         // In reverse order, a subcommand's row comes before its parent's.
         let parsed = rows().into_iter().rev().find_map(|row| {
             let mut names = row.path.split(' ');
-            let (parent, own) = names.try_fold((root, root), |(_, parent), name| {
+            let own = names.try_fold(root, |parent, name| {
                 let (given, own) = parent.subcommand()?;
-                (given == name).then_some((parent, own))
+                (given == name).then_some(own)
             })?;
-            Some((row.parse)(parent, own))
+            Some((row.parse)(own))
         });
         parsed.unwrap_or_else(|| Err(clap::Error::new(ErrorKind::MissingSubcommand)))
     }

@@ -32,13 +32,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the storage broker daemon for `clusterd` on this node.
-    Serve {
-        #[command(flatten)]
-        args: daemon::ServeArgs,
-        /// Deprecated and ignored. Set `watchdog` in clusterd.toml instead.
-        #[arg(long, hide = true)]
-        watchdog_armed: bool,
-    },
+    Serve(daemon::ServeArgs),
     /// Serve a directory over NFSv3, for clusters without a storage server of their own.
     ServeNfs(nfs_server::Config),
     /// Export a stopped VM's disk to NBD clients such as `qemu-img` and `nbdcopy`.
@@ -149,13 +143,7 @@ fn parse_arguments() -> Cli {
 
 async fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Serve {
-            args,
-            watchdog_armed,
-        } => {
-            if watchdog_armed {
-                tracing::warn!("--watchdog-armed is ignored; set `watchdog` in clusterd.toml");
-            }
+        Command::Serve(args) => {
             let stop = stop_signal()?;
             Ok(daemon::serve(args, stop).await?)
         }

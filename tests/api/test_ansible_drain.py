@@ -98,8 +98,8 @@ def test_the_playbook_restarts_every_node_while_the_vm_runs(cluster: Cluster, an
     # Killing and starting a node stands in for the reboot.
     script = f"""set -e
         {PROGRAMS}/clusterctl --server {folder}/$NODE/clusterd.sock -o json node list > {log}.$NODE
-        {PROGRAMS}/clusterctl dev kill $NODE --folder {folder}
-        {PROGRAMS}/clusterctl dev start $NODE --folder {folder}"""
+        {PROGRAMS}/clusterctl dev kill $NODE --dir {folder}
+        {PROGRAMS}/clusterctl dev start $NODE --dir {folder}"""
     task = {"ansible.builtin.shell": script, "environment": {"NODE": "{{ baton_name }}"}, "delegate_to": "localhost"}
     tasks = ansible.write("tasks.yml", [task])
     start = from_now(admin)

@@ -67,15 +67,14 @@ def test_errors_are_json(admin: Rest, method: str, path: str, status: int) -> No
 
 
 def comparable(value: Any) -> Any:
-    """Removes measurements, unset fields (`clusterctl` omits some), its duplicate fields and its advice."""
+    """Removes measurements, unset fields (`clusterctl` omits some) and its advice."""
     if isinstance(value, str):
         return value.partition(": clusterctl ")[0]
     if isinstance(value, list):
         return [comparable(item) for item in value]
     if not isinstance(value, dict):
         return value
-    duplicates = {"spec_json", *(f"{key}_ms" for key in value if key.endswith("at"))}
-    return {key: comparable(item) for key, item in value.items() if item and key not in VOLATILE_KEYS | duplicates}
+    return {key: comparable(item) for key, item in value.items() if item and key not in VOLATILE_KEYS}
 
 
 @pytest.mark.parametrize(

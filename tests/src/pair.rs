@@ -52,7 +52,7 @@ impl Pair {
     /// Pairs the clusters. Each accepts any amount on its volume, and the options in `allowance`.
     pub async fn connect(&self, allowance: &str) -> anyhow::Result<()> {
         let options = format!(
-            "--volume vol-a --directory {} {allowance}",
+            "--volume vol-a --dir {} {allowance}",
             std::env::temp_dir().display()
         );
         connect(self.0.each_ref(), [options.trim_end(); 2]).await

@@ -25,13 +25,10 @@ use crate::{Context, operations, span};
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List VM backups.
-    #[command(
-        alias = "ls",
-        after_help = "\
+    #[command(after_help = "\
 Examples:
   clusterctl backup list --volume backups
-  clusterctl backup list db --dir /srv/backups"
-    )]
+  clusterctl backup list db --dir /srv/backups")]
     List {
         /// List only this VM's backups.
         vm: Option<String>,
@@ -77,7 +74,7 @@ Example:
 #[group(required = true, multiple = false)]
 pub struct LocationArgs {
     /// The volume that holds the backups. To read another cluster's, give its URL.
-    #[arg(long, alias = "from-volume", value_name = "VOLUME")]
+    #[arg(long, value_name = "VOLUME")]
     volume: Option<String>,
     /// The directory on this host that holds the backups.
     #[arg(long, value_name = "DIRECTORY")]

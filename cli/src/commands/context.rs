@@ -29,7 +29,7 @@ pub enum Command {
         servers: String,
         /// Skip the connection test.
         #[arg(long)]
-        no_check: bool,
+        skip_check: bool,
     },
     /// List contexts.
     List,
@@ -79,8 +79,8 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Add {
             name,
             servers,
-            no_check,
-        } => add(c, &name, servers, no_check).await,
+            skip_check,
+        } => add(c, &name, servers, skip_check).await,
         Command::List => {
             let contexts = Contexts::load(&path)?;
             let views: Vec<View> = contexts
@@ -180,7 +180,7 @@ async fn add(
     c: &Context,
     name: &str,
     servers: String,
-    no_check: bool,
+    skip_check: bool,
 ) -> Result<ExitCode, CliError> {
     contexts::check_name(name)?;
     let path = contexts::path()?;
@@ -209,7 +209,7 @@ async fn add(
         None => None,
     };
     let mut endpoint = Endpoint { servers, token };
-    let found = if no_check {
+    let found = if skip_check {
         "not tested".to_owned()
     } else {
         discover(&mut endpoint, on_the_network).await?

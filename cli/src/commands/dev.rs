@@ -12,7 +12,6 @@ use proto::admin::admin_client::AdminClient;
 use proto::admin::{NodeListRequest, NodeView};
 use proto::token::AccessToken;
 
-use self::lun::LunArgs;
 use crate::Context;
 use crate::client::CliError;
 use crate::contexts::{self, Contexts, Entry};
@@ -21,7 +20,7 @@ use crate::output::{self, Format};
 
 /// Subcommands of `dev`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Start a local cluster with nodes n1, n2 and so on, an NFS server, the volume vol-a and the network nat.
     #[command(after_help = "Examples:
   clusterctl dev up
@@ -40,13 +39,16 @@ pub enum Command {
         #[arg(long)]
         fast: bool,
         /// The cluster's directory, which must be new or empty. Clusters in different directories run side by side.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
+        #[arg(long = "dir", value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
+        /// Also add the volume `san`: a sparse file of this size, used as a shared LUN. A file has no fence.
+        #[arg(long = "lun", value_name = "SIZE", value_parser = lun::parse_size)]
+        lun_mib: Option<u64>,
     },
     /// Stop and delete the local cluster and all its VMs. Files that you added to its directory stay.
     Down {
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
+        #[arg(long = "dir", value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
     /// Simulate a power failure: send SIGKILL to a node's clusterd, storage broker and VMM
@@ -58,7 +60,7 @@ pub enum Command {
         #[arg(long)]
         clusterd: bool,
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
+        #[arg(long = "dir", value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
     /// Restart a killed node.
@@ -66,7 +68,7 @@ pub enum Command {
         /// The node's name, such as n1.
         node: String,
         /// The cluster's directory.
-        #[arg(long, value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
+        #[arg(long = "dir", value_name = "DIRECTORY", default_value_os_t = Plan::default_folder())]
         folder: PathBuf,
     },
 }
@@ -243,14 +245,7 @@ fn adopt_names(cluster: &mut LocalCluster, nodes: &[NodeView]) {
     }
 }
 
-pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    run_with(c, (command, LunArgs::default())).await
-}
-
-pub(crate) async fn run_with(
-    c: &Context,
-    (command, LunArgs { lun_mib }): (Command, LunArgs),
-) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Up {
             nodes,
@@ -258,6 +253,7 @@ pub(crate) async fn run_with(
             cpus,
             fast,
             folder,
+            lun_mib,
         } => {
             let mut plan = Plan {
                 folder: std::path::absolute(folder)?,

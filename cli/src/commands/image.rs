@@ -55,7 +55,6 @@ Examples:
         checksum: Option<Checksum>,
     },
     /// List images.
-    #[command(alias = "ls")]
     List,
     /// Read a whole image and check that it is unchanged since the import.
     Verify {
@@ -63,7 +62,6 @@ Examples:
         name: String,
     },
     /// Delete an image. VMs created from it are not affected. An image that linked disks share cannot be deleted.
-    #[command(alias = "rm")]
     Delete {
         /// The image's name.
         name: String,

@@ -16,17 +16,14 @@ use crate::value_error::ValueError;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Add a VM network. If it exists, omitted options keep their values.
-    #[command(alias = "set")]
     #[command(after_help = "\
 Examples:
   clusterctl network add prod --bridge br0
   clusterctl network add dmz --bridge br0 --vlan 20 --on n2=br1")]
     Add(Options),
     /// List networks.
-    #[command(alias = "ls")]
     List,
     /// Remove a network that no VM uses.
-    #[command(alias = "rm")]
     Remove {
         /// The network's name.
         name: String,

@@ -32,7 +32,6 @@ pub(super) use labels::{label, labels_text};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List nodes.
-    #[command(alias = "ls")]
     List,
     /// Show a node's details.
     Show {
@@ -63,7 +62,6 @@ Examples:
         name: String,
     },
     /// Remove an empty node from the cluster.
-    #[command(alias = "rm")]
     Remove {
         /// The node's name.
         name: String,

@@ -15,7 +15,6 @@ const RECENT_MAX: usize = 20;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List open and recent operations, including migrations and drains.
-    #[command(alias = "ls")]
     List {
         /// Show all ended operations that the cluster remembers, as JSON output always does.
         #[arg(long)]

@@ -82,7 +82,7 @@ pub struct AllowanceArgs {
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',')]
     network: Option<Vec<String>>,
     /// Comma-separated host directories from which its VMs may boot kernels.
-    #[arg(long, value_name = "DIRECTORIES", value_delimiter = ',')]
+    #[arg(long = "dir", value_name = "DIRECTORIES", value_delimiter = ',')]
     directory: Option<Vec<String>>,
     /// The total memory of its VMs, such as 64GiB, or `unlimited` (the default).
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| limit(text, parse_mib))]

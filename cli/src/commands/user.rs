@@ -82,37 +82,17 @@ pub(crate) struct SetArgs {
     #[command(flatten)]
     password: PasswordArgs,
     /// Allow the user to sign in. Use --enabled=false to refuse all sign-ins.
-    #[arg(long, conflicts_with_all = ["disable", "enable"], value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enabled: Option<bool>,
-    /// The same as --enabled=false.
-    #[arg(long, hide = true)]
-    disable: bool,
-    /// The same as --enabled.
-    #[arg(long, hide = true, conflicts_with = "disable")]
-    enable: bool,
     /// Require a second factor. With --require-totp=false, an existing one stays in use.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     require_totp: Option<bool>,
-    /// The same as --require-totp=false.
-    #[arg(long, hide = true, conflicts_with = "require_totp")]
-    no_require_totp: bool,
     /// Remove the second factor and the recovery codes.
     #[arg(long)]
     reset_totp: bool,
     /// Clear the user's failed sign-ins, as every other change also does.
     #[arg(long)]
     unlock: bool,
-}
-
-impl SetArgs {
-    fn disabled(&self) -> Option<bool> {
-        let former = (self.disable || self.enable).then_some(self.disable);
-        self.enabled.map(|enabled| !enabled).or(former)
-    }
-
-    fn requires_totp(&self) -> Option<bool> {
-        self.require_totp.or(self.no_require_totp.then_some(false))
-    }
 }
 
 pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
@@ -180,7 +160,7 @@ async fn set(c: &Context, args: SetArgs) -> Result<ExitCode, CliError> {
         had_totp = before.has_totp;
         password = Some(args.password.read_new()?);
     }
-    let (disabled, require_totp) = (args.disabled(), args.requires_totp());
+    let (disabled, require_totp) = (args.enabled.map(|it| !it), args.require_totp);
     let request = UserSetRequest {
         change: c.change(),
         name: args.name,
@@ -238,31 +218,4 @@ fn row(user: &UserView) -> Vec<String> {
         user.sessions.to_string(),
         second_factor(user),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args, FromArgMatches};
-
-    use super::*;
-
-    #[test]
-    fn settings_and_former_switches_agree() {
-        for (option, disabled, requires_totp) in [
-            ("--unlock", None, None),
-            ("--enabled=false", Some(true), None),
-            ("--disable", Some(true), None),
-            ("--enabled", Some(false), None),
-            ("--enable", Some(false), None),
-            ("--require-totp", None, Some(true)),
-            ("--require-totp=false", None, Some(false)),
-            ("--no-require-totp", None, Some(false)),
-        ] {
-            let command = SetArgs::augment_args(clap::Command::new("set"));
-            let matches = command.try_get_matches_from(["set", option, "ann"]);
-            let args = SetArgs::from_arg_matches(&matches.expect(option)).expect(option);
-            assert_eq!(args.disabled(), disabled, "{option}");
-            assert_eq!(args.requires_totp(), requires_totp, "{option}");
-        }
-    }
 }

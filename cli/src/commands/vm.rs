@@ -84,7 +84,6 @@ Examples:
   clusterctl vm apply -f web.yaml")]
     Apply(apply::ApplyArgs),
     /// List VMs.
-    #[command(alias = "ls")]
     List,
     /// Show a VM's configuration and state.
     #[command(after_help = "Examples:
@@ -135,7 +134,7 @@ Examples:
         /// The VM's name.
         name: String,
         /// Power the VM off after --timeout, even if this command has ended by then.
-        #[arg(long)]
+        #[arg(long = "force-after-timeout")]
         force: bool,
     },
     /// Shut down and restart a VM, applying pending changes.
@@ -149,7 +148,6 @@ Examples:
         name: String,
     },
     /// Pause a VM. A paused VM keeps its memory and can be migrated.
-    #[command(alias = "suspend")]
     Pause {
         /// The VM's name.
         name: String,
@@ -177,7 +175,6 @@ Examples:
     /// Delete a stopped VM, its disks and its snapshots.
     ///
     /// They go to the trash, from which `volume trash restore` brings them back until they expire.
-    #[command(alias = "rm")]
     #[command(after_help = "Examples:
   clusterctl vm delete web
   clusterctl volume trash restore --vm web
@@ -188,6 +185,9 @@ Examples:
         /// Retain the disk files on their volumes, for use by another VM.
         #[arg(long)]
         keep_disks: bool,
+        /// Delete the disks and snapshots permanently. Without this, a deletion that the trash cannot keep is refused.
+        #[arg(long, conflicts_with = "keep_disks")]
+        purge: bool,
     },
     /// Grow a VM's disk, even while the VM runs.
     ///
@@ -293,7 +293,11 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             await_start(c, &mut connection, &name, &on).await
         }
         Command::Stop { name, force } => stop::run(c, &name, force).await,
-        Command::Delete { name, keep_disks } => delete::run(c, &name, keep_disks, false).await,
+        Command::Delete {
+            name,
+            keep_disks,
+            purge,
+        } => delete::run(c, &name, keep_disks, purge).await,
         Command::Console { name } => console::run(c, name).await,
         Command::Snapshot(command) => snapshot::run(c, command).await,
         Command::Backup(args) => backup::run(c, args).await,
@@ -302,15 +306,5 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Export(args) => export::run(c, args).await,
         Command::Migrate(args) => migrate(c, args).await,
         Command::MoveStorage(args) => migrate::move_storage(c, args).await,
-    }
-}
-
-pub(crate) async fn delete_with(
-    c: &Context,
-    (command, args): (Command, delete::PurgeArgs),
-) -> Result<ExitCode, CliError> {
-    match command {
-        Command::Delete { name, keep_disks } => delete::run(c, &name, keep_disks, args.purge).await,
-        command => run(c, command).await,
     }
 }

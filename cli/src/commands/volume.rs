@@ -23,7 +23,7 @@ use crate::output::{self, Format};
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Add a storage volume: probe it, mark it as this cluster's, and test whether its server
     /// enforces fencing and honors flushes.
     #[command(after_help = "\
@@ -62,6 +62,16 @@ Examples:
         /// Add a volume that this paired cluster owns and has shared with `volume share`.
         #[arg(long, value_name = "REMOTE")]
         shared_by: Option<String>,
+        /// Comma-separated nodes whose hosts serve the volume; not for RBD.
+        #[arg(long, value_name = "NODES", value_delimiter = ',')]
+        served_by: Vec<String>,
+        /// Declare that a battery or capacitors protect the storage's write cache.
+        ///
+        /// Without this, a volume whose flushes are too fast to have stored anything is refused.
+        #[arg(long, env = "CLUSTERCTL_PROTECTED_CACHE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        protected_cache: Option<bool>,
+        #[command(flatten)]
+        credentials: Box<CredentialArgs>,
     },
     /// Let a paired cluster add an NFS, SMB or RBD volume, so that VMs move there without copying their disks.
     ///
@@ -106,11 +116,11 @@ Examples:
         name: String,
         /// List only files that belong to no VM.
         #[arg(long)]
-        orphans: bool,
+        unused: bool,
     },
     /// Retain an unused file, or an existing RBD image or file on a share, for use with
     /// `vm create --disk VOLUME:existing:FILE`.
-    #[command(name = "retain", alias = "adopt")]
+    #[command(name = "retain")]
     Adopt {
         /// The volume's name.
         volume: String,
@@ -132,21 +142,6 @@ Examples:
         /// The volume's name.
         name: String,
     },
-}
-
-// The further options of `volume add`.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct AddOptions {
-    /// Comma-separated nodes whose hosts serve the volume; not for RBD.
-    #[arg(long, value_name = "NODES", value_delimiter = ',')]
-    served_by: Vec<String>,
-    /// Declare that a battery or capacitors protect the storage's write cache.
-    ///
-    /// Without this, a volume whose flushes are too fast to have stored anything is refused.
-    #[arg(long, env = "CLUSTERCTL_PROTECTED_CACHE", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    protected_cache: Option<bool>,
-    #[command(flatten)]
-    credentials: CredentialArgs,
 }
 
 /// All files on a volume.
@@ -218,14 +213,7 @@ fn print_fence(c: &Context, view: &VolumeView) -> Result<(), CliError> {
     Ok(())
 }
 
-pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
-    run_with(c, (command, AddOptions::default())).await
-}
-
-pub(crate) async fn run_with(
-    c: &Context,
-    (command, options): (Command, AddOptions),
-) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     match command {
         Command::Add {
@@ -235,16 +223,19 @@ pub(crate) async fn run_with(
             mount_in_clear,
             nodes,
             shared_by,
+            served_by,
+            protected_cache,
+            credentials,
         } => {
             let tls_ca = tls_ca.as_deref().map(read_authority).transpose()?;
             let request = VolumeAddRequest {
                 change: c.change(),
                 name,
-                credentials: options.credentials.read(&url)?,
-                served_by: options.served_by.clone(),
+                credentials: credentials.read(&url)?,
+                served_by,
                 url,
                 nodes,
-                protected_cache: options.protected_cache == Some(true),
+                protected_cache: protected_cache == Some(true),
                 dry_run: false,
                 tls_ca: tls_ca.unwrap_or_default(),
                 mount_in_clear,
@@ -257,11 +248,6 @@ pub(crate) async fn run_with(
                     connection.remotes.volume_add_shared(request).await?
                 }
             };
-            if !options.served_by.is_empty() && view.get_ref().served_by.is_empty() {
-                eprintln!(
-                    "warning: this node's release ignores --served-by; upgrade it, and use `volume set`"
-                );
-            }
             print_fence(c, &view.into_inner())?;
         }
         Command::Share { name, with } => {
@@ -348,10 +334,10 @@ pub(crate) async fn run_with(
                 (uid, Format::Table) => output::text(uid.to_string())?,
             }
         }
-        Command::Files { name, orphans } => {
+        Command::Files { name, unused } => {
             let mut files = files(&mut connection, &name).await?;
             files.retain(|file| {
-                !orphans
+                !unused
                     || !matches!(
                         file.state(),
                         FileState::Disk | FileState::Image | FileState::Temporary

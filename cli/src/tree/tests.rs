@@ -2,7 +2,6 @@
 
 use clap::{Arg, ArgMatches, Command, CommandFactory, Parser};
 
-use super::grammar::RENAMED;
 use crate::Args;
 
 /// Every visible command, with its path.
@@ -44,15 +43,15 @@ fn matches(line: &str) -> ArgMatches {
 fn the_most_specific_row_runs() {
     for (line, path) in [
         ("vm start web", "vm"),
-        ("vm ls --tag web", "vm list"),
-        ("vm rm web --purge", "vm delete"),
+        ("vm list --tag web", "vm list"),
+        ("vm delete web --purge", "vm"),
         ("vm snapshot delete web old", "vm"),
         ("volume show vol-a", "volume show"),
         ("network update dmz --vlan off", "network update"),
         ("rule update apart --soft=false", "rule update"),
         ("rule set apart --soft affinity --tag a", "rule"),
         ("backup key list", "backup key"),
-        ("dev up --lun 1GiB", "dev up"),
+        ("dev up --lun 1GiB", "dev"),
         ("plan export", "plan"),
         ("status", "status"),
     ] {
@@ -74,24 +73,6 @@ fn verbs_come_in_pairs() {
             assert!(!has(verb), "{path} {verb}");
         }
     }
-}
-
-#[test]
-fn every_common_verb_is_accepted() {
-    for (path, command) in commands() {
-        for verbs in [
-            &["create", "add"][..],
-            &["delete", "remove", "rm"],
-            &["list", "ls"],
-        ] {
-            let accepted = verbs.iter().filter_map(|it| command.find_subcommand(it));
-            assert!(
-                [0, verbs.len()].contains(&accepted.count()),
-                "{path} {verbs:?}"
-            );
-        }
-    }
-    assert!(Args::try_parse_from(words("cluster create a=1")).is_err());
 }
 
 #[test]
@@ -120,74 +101,26 @@ fn boolean_settings_take_true_or_false() {
 #[test]
 fn a_volume_option_has_a_direction_where_two_could_be_meant() {
     let options = options();
-    for (path, name, option) in options.iter().filter(|it| it.1.contains("volume")) {
+    for (path, name, _) in options.iter().filter(|it| it.1.contains("volume")) {
         let has_plain = options.iter().any(|it| it.0 == *path && it.1 == "volume");
         match name.as_str() {
             "volume" | "map-volume" => {}
-            "from-volume" => assert!(!has_plain, "{path}"),
-            "to-volume" => {
-                let aliases = option.get_all_aliases().unwrap_or_default();
-                assert!(!has_plain && aliases.contains(&"volume"), "{path}");
-            }
+            "from-volume" | "to-volume" => assert!(!has_plain, "{path}"),
             _ => panic!("{path} --{name}"),
         }
     }
 }
 
 #[test]
-fn help_shows_only_current_spellings() {
-    let retired = "adopt sign-in --check --diff --disable --no-failover --run-until-fenced";
-    for (path, mut command) in commands() {
-        assert_eq!(command.get_visible_aliases().count(), 0, "{path}");
-        let renamed = RENAMED.iter().filter(|it| path.ends_with(it.0));
-        let renamed: Vec<String> = renamed.map(|it| format!("--{}", it.1)).collect();
-        let help = command.render_long_help().to_string();
-        assert!(!help.contains("[alias"), "{path}");
-        for word in help.split(|it: char| !it.is_alphanumeric() && it != '-') {
-            let is_former = retired
-                .split(' ')
-                .any(|it| it == word && it.starts_with('-'))
-                || renamed.iter().any(|it| it == word);
-            assert!(!is_former, "{path}: {word}");
-        }
-        assert!(retired.split(' ').all(|it| it != command.get_name()));
+fn everything_has_one_spelling() {
+    for (path, command) in commands() {
+        assert_eq!(command.get_all_aliases().count(), 0, "{path}");
     }
-}
-
-#[test]
-fn add_does_not_stand_for_a_set_that_replaces_a_list() {
-    let parses = |line: &str| super::parse(&Vec::from_iter(line.split(' '))).is_ok();
-    for line in [
-        "mail set --to bob@example.com",
-        "auth directory set --url ldaps://dc2.example.com",
-    ] {
-        assert!(parses(line), "{line}");
-        assert!(!parses(&line.replace(" set ", " add ")), "{line}");
-    }
-}
-
-#[test]
-fn other_spellings_mean_the_same() {
-    for (other, current) in [
-        ("sign-in show", "auth show"),
-        ("evacuate n1", "drain n1"),
-        ("network delete lan", "network remove lan"),
-        ("token delete t1", "token revoke t1"),
-        ("user create a --role admin", "user add a --role admin"),
-        ("volume adopt a b", "volume retain a b"),
-        ("dev down --folder d", "dev down --dir d"),
-        ("vm apply -f f --diff", "vm apply -f f --dry-run"),
-        ("vm backup a --to d", "vm backup a --to-dir d"),
-        ("vm backup a --volume v", "vm backup a --to-volume v"),
-        ("vm restore b --volume v", "vm restore b --to-volume v"),
-        ("backup list --from-volume v", "backup list --volume v"),
-        (
-            "vm shutdown a --force",
-            "vm shutdown a --force-after-timeout",
-        ),
-        ("migrate a --hot-guest stop", "migrate a --convergence stop"),
-    ] {
-        assert_eq!(matches(other), matches(current), "{other}");
+    for (path, name, option) in options() {
+        let aliases = option.get_all_aliases().unwrap_or_default();
+        // The manual of release 0.3.0 shows `migrate --check`.
+        let is_documented = path.ends_with(" migrate") && aliases == ["check"];
+        assert!(aliases.is_empty() || is_documented, "{path} --{name}");
     }
 }
 

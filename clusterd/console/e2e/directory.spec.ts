@@ -21,7 +21,7 @@ const test = base.extend<{ domain: Domain; haproxy: Proxy }>({
     const domain = await Domain.start();
     await use(domain);
     await domain.stop();
-    await cluster.ctl("sign-in", "directory", "remove", "--yes");
+    await cluster.ctl("auth", "directory", "remove", "--yes");
   },
   haproxy: async ({ cluster, allowedHosts }, use) => {
     await cluster.ctl("cluster", "set", `trusted_proxies=${PROXY_ADDRESS}`);

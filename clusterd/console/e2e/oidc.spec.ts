@@ -57,5 +57,5 @@ test("a provider that is connected in the console replaces that of the configura
   await signInAs(page, "guest");
   await expect(button(page, "Sign out")).toBeVisible();
   expect(await sessionOf(page)).toMatchObject({ role: "operator", tags: ["shop"] });
-  await cluster.ctl("sign-in", "oidc", "remove", "--yes");
+  await cluster.ctl("auth", "oidc", "remove", "--yes");
 });

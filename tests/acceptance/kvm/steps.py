@@ -53,7 +53,7 @@ def transport(name: str, vm: Vm) -> None:
 
 def post_copy(vm: Vm) -> None:
     vm.guest.run("worker pause 5")
-    report = vm.migrate("--transport tcp --hot-guest post-copy --downtime-max-ms 50 --bandwidth 20MiB")
+    report = vm.migrate("--transport tcp --convergence post-copy --downtime-max-ms 50 --bandwidth 20MiB")
     vm.guest.run(f"worker pause {IDLE_PAUSE_MS}")
     check(report["why_stopped_copying"].startswith("post-copy"), f"the migration did not use post-copy: {report}")
     vm.wait_for("the end of post-copy", lambda view: not view["memory_on"])
@@ -161,7 +161,7 @@ def add_memory(vm: Vm) -> None:
     used = "awk '/zone +Movable/ { z = 1 } z && /pages free/ { f = $3 } z && /managed/ { print $2 - f; exit }'"
     pages = int(vm.guest.run(f"{used} /proc/zoneinfo"))
     check(pages * PAGE_BYTES > 8 << 20, f"the guest uses only {pages} pages of the added memory")
-    for options in ("--transport multichannel", "--hot-guest post-copy --downtime-max-ms 50 --bandwidth 20MiB"):
+    for options in ("--transport multichannel", "--convergence post-copy --downtime-max-ms 50 --bandwidth 20MiB"):
         # Each copy goes to new pages of the added memory, so a page that the migration misses spreads to the next copy.
         copy = "cd /run/added; while [ ! -e stop ]; do cp file new; mv new file; sleep 1; done; rm stop"
         vm.guest.run(f"({copy}) >/dev/null 2>&1 &")

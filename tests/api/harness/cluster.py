@@ -138,7 +138,7 @@ class Cluster:
         return "\n".join(tails)
 
     def _dev(self, *arguments: str) -> Any:
-        return self.ctl("dev", *arguments, "--folder", str(self._folder))
+        return self.ctl("dev", *arguments, "--dir", str(self._folder))
 
     def _up(self, nodes: int, config: str) -> None:
         self.config_file.write_text(config)

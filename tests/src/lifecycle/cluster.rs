@@ -56,7 +56,7 @@ impl Cluster {
     ) -> anyhow::Result<Cluster> {
         let mut client = Client::new(programs, folder);
         client.variables.extend(environment.iter().cloned());
-        client.query(&format!("dev up --folder cluster --nodes {nodes}"))?;
+        client.query(&format!("dev up --dir cluster --nodes {nodes}"))?;
         let mut local = LocalCluster::load(&folder.join("cluster"))?;
         for member in local.nodes.iter().chain([&local.nfs]) {
             let name = member.name.clone();

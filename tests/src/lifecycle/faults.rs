@@ -304,7 +304,7 @@ impl World {
                 "`{clone}` succeeded on a full volume"
             );
         }
-        let backup = format!("--timeout 1 vm backup {vm} --to backups-filled");
+        let backup = format!("--timeout 1 vm backup {vm} --to-dir backups-filled");
         if let Err(error) = self.cluster.client.run(&backup) {
             // The backup needs space for its snapshot, so it may time out or be refused.
             self.cluster.client.note(error.downcast::<CommandError>()?);

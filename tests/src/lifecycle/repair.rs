@@ -289,7 +289,7 @@ impl World {
             let (volume, file) = (text(disk, "volume"), text(disk, "path"));
             self.cluster
                 .client
-                .run(&format!("volume adopt {volume} {file}"))?;
+                .run(&format!("volume retain {volume} {file}"))?;
             create += &format!(" --disk {volume}:existing:{file}");
         }
         self.cluster.client.run(&create).map(drop)

@@ -274,8 +274,7 @@ fn tcp_survives_round_trips_between_clusters() -> anyhow::Result<()> {
 }
 
 async fn round_trips(pair: &Pair) -> anyhow::Result<()> {
-    pair.connect(&format!("--network {SWITCH} --directory /"))
-        .await?;
+    pair.connect(&format!("--network {SWITCH} --dir /")).await?;
     let mut peer = EchoPeer::connect(lab::ECHO).await?;
     let mut status = tests::linux::Status::default();
     for (options, files) in [("--with-storage", [[0, 1], [1, 0]]), ("", [[1, 0]; 2])] {

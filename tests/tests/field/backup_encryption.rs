@@ -81,7 +81,7 @@ async fn encrypted_backups_restore_only_with_their_key() -> anyhow::Result<()> {
         .await?;
 
     let directory = local.path().display();
-    let copy = format!("vm backup db --to {directory} --key-file {old_key}");
+    let copy = format!("vm backup db --to-dir {directory} --key-file {old_key}");
     let copy = json(&cluster, &copy).await?;
     let restore = format!(
         "vm restore {directory}/{}.json --name c --no-start",

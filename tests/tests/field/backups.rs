@@ -235,7 +235,7 @@ async fn deleting_backups_breaks_no_chain() -> anyhow::Result<()> {
     let ((full, _), (incremental, _)) = (back_up(&cluster).await?, back_up(&cluster).await?);
     let local = tempfile::tempdir()?;
     let directory = local.path().display();
-    let copy = json(&cluster, &format!("vm backup db --to {directory}")).await?;
+    let copy = json(&cluster, &format!("vm backup db --to-dir {directory}")).await?;
     cluster.does("-y vm delete db").await?;
 
     let delete = format!("backup delete {full} --volume vol-a");

@@ -34,7 +34,7 @@ async fn context_survives_losing_its_first_node() -> anyhow::Result<()> {
     ctl(home, &format!("--server {other} status"))
         .await?
         .ended(0)?;
-    let plan = ctl(home, "drain node n1 --dry-run --json")
+    let plan = ctl(home, "drain node n1 --dry-run -o json")
         .await?
         .ended(0)?
         .json()?;
@@ -73,7 +73,7 @@ async fn two_dev_clusters_run_side_by_side() -> anyhow::Result<()> {
     let dev = async |verb: &str, folder: &str| {
         ctl(
             home,
-            &format!("--json dev {verb} --folder {}", home.join(folder).display()),
+            &format!("-o json dev {verb} --dir {}", home.join(folder).display()),
         )
         .await?
         .ended(0)
@@ -93,7 +93,7 @@ async fn two_dev_clusters_run_side_by_side() -> anyhow::Result<()> {
             .ended(0)?;
         }
         dev("down", "a").await?;
-        let vm = ctl(home, &format!("-C {context} vm show web --json"))
+        let vm = ctl(home, &format!("-C {context} vm show web -o json"))
             .await?
             .ended(0)?
             .json()?;

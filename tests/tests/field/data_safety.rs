@@ -159,7 +159,7 @@ async fn backup_deletes_only_abandoned_snapshots() -> anyhow::Result<()> {
     let to = cluster.local.plan.folder.join("backups");
     cluster
         .does(&format!(
-            "-s {} vm backup db --to {}",
+            "-s {} vm backup db --to-dir {}",
             socket.display(),
             to.display()
         ))

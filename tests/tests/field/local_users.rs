@@ -168,17 +168,19 @@ async fn a_session_from_a_learner_works_until_it_is_ended() -> anyhow::Result<()
     home.ctl("vm list").await?.ended(0)?;
     home.ctl(LOGIN).await?.ended(0)?;
 
-    for change in ["--disable", "--enable"] {
+    for change in ["--enabled=false", "--enabled"] {
         let set = ["user", "set", "ann", change];
         cluster.ctl_at(&leader, &set).await?.ended(0)?;
         home.refuses("vm list", 4, ADVICE).await?;
-        let exit_code = if change == "--enable" { 0 } else { 4 };
+        let exit_code = if change == "--enabled" { 0 } else { 4 };
         home.ctl(LOGIN).await?.ended(exit_code)?;
     }
 
     home.ctl("logout").await?.ended(0)?;
     home.refuses("vm list", 4, ADVICE).await?;
-    let users = cluster.ctl_at(&leader, &["user", "list", "--json"]).await?;
+    let users = cluster
+        .ctl_at(&leader, &["user", "list", "-o", "json"])
+        .await?;
     ensure!(users.json()?[0]["sessions"] == 0, "{users:?}");
     // The context still pins the root, and knows the user.
     let again = home.ctl(LOGIN).await?.ended(0)?;
@@ -213,7 +215,7 @@ async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()>
         home.refuses(&line, 4, "E-TRUST").await?;
     }
     let ca = cluster
-        .ctl(&["cluster", "ca", "show", "--json"])
+        .ctl(&["cluster", "ca", "show", "-o", "json"])
         .await?
         .json()?;
     let pem = ca["roots"][0]["certificate_pem"]
@@ -223,7 +225,7 @@ async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()>
     let line = format!("{script} --ca-file ~/ca.cer");
     home.refuses(&line, 4, "must be set up first").await?;
 
-    let mut terminal = home.terminal(&format!("login {address} --json"))?;
+    let mut terminal = home.terminal(&format!("login {address} -o json"))?;
     terminal.answer("[y/N] ", "y").await?;
     ensure!(terminal.screen.contains(&token.ca_sha256));
     terminal.answer("user: ", "ann").await?;
@@ -257,7 +259,7 @@ async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()>
     home.refuses(login, 4, "password is wrong").await?;
     let with_new = "login --password-file ~/new";
     home.refuses(with_new, 4, "--code CODE").await?;
-    let reset = "user set ann --password-file ~/plain --no-require-totp";
+    let reset = "user set ann --password-file ~/plain --require-totp=false";
     let reset = home.ctl(reset).await?.ended(0)?;
     ensure!(reset.err.contains("removed the second factor"), "{reset:?}");
 
@@ -268,7 +270,7 @@ async fn login_verifies_the_server_and_the_second_factor() -> anyhow::Result<()>
     let replace = "-C admin login -u ann --password-file ~/plain";
     home.refuses(replace, 2, "E-CONFIRM").await?;
     home.refuses("-C admin logout", 1, "not a session").await?;
-    let shown = home.ctl("context show admin --json").await?.json()?;
+    let shown = home.ctl("context show admin -o json").await?.json()?;
     ensure!(shown["token_id"] == token.id, "{shown}");
     home.ctl(&format!("{replace} --yes")).await?.ended(0)?;
     home.ctl("-C admin logout").await?.ended(0)?;

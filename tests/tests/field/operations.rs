@@ -169,14 +169,21 @@ async fn interrupted_operations_clean_up_or_resume() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path().to_str().context("a path")?;
     arm_all(&cluster, "operation.before_read=hold")?;
-    let mut client = cluster.ctl_open(&["vm", "backup", "db", "--to", directory])?;
+    let mut client = cluster.ctl_open(&["vm", "backup", "db", "--to-dir", directory])?;
     let interrupted = running(&cluster, "backup", |_| true).await?;
     cluster
-        .refuses(&format!("vm backup db --to {directory}"), "another command")
+        .refuses(
+            &format!("vm backup db --to-dir {directory}"),
+            "another command",
+        )
         .await?;
     client.kill().await?;
     arm_all(&cluster, "operation.after_disk=hold")?;
-    let manifest = json(&cluster, &format!("vm backup db --to {directory} --resume")).await?;
+    let manifest = json(
+        &cluster,
+        &format!("vm backup db --to-dir {directory} --resume"),
+    )
+    .await?;
     ensure!(manifest["name"] == interrupted["backup"], "{manifest}");
     ensure!(std::fs::read_dir(directory)?.count() == 3);
 

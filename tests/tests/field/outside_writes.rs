@@ -45,7 +45,7 @@ async fn check(cluster: &TestCluster, volume: &str, root: &Path) -> anyhow::Resu
         anyhow::Ok(())
     };
     let directory = tempfile::tempdir()?;
-    let download = format!("vm backup db --to {}", directory.path().display());
+    let download = format!("vm backup db --to-dir {}", directory.path().display());
     overwrite(&disk, 0)?;
     cluster.does(&download).await?;
     back_up(cluster).await?;

@@ -44,7 +44,7 @@ async fn begin_post_copy(cluster: &TestCluster) -> anyhow::Result<Pid> {
         "vm",
         "migrate",
         "hot",
-        "--hot-guest",
+        "--convergence",
         "post-copy",
         "--bandwidth",
         BANDWIDTH,

@@ -161,7 +161,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
     ];
     cluster.ctl(&early).await?.ended(0)?;
     let ann = Workstation::of_ann(&cluster, "n1").await?;
-    let create = ["cluster", "backup", "create", "--to", &backup];
+    let create = ["cluster", "backup", "create", "--to-dir", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     cluster
         .ctl(&["cluster", "backup", "verify", &backup])
@@ -195,7 +195,7 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     cluster.create(&TestVm::small("early")).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
-    let create = ["cluster", "backup", "create", "--to", &backup];
+    let create = ["cluster", "backup", "create", "--to-dir", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     let late = cluster.create(&TestVm::small("late")).await?.id;
     // The migration gives the disk a fencing token that is newer than the backup.
@@ -217,11 +217,11 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     cluster.wait_progress("early").await?;
     cluster.no_loss("early")?;
     cluster.ctl(&["vm", "show", "late"]).await?.ended(3)?;
-    let orphans = ["volume", "files", "vol-a", "--orphans"];
+    let orphans = ["volume", "files", "vol-a", "--unused"];
     let output = cluster.ctl(&orphans).await?.ended(0)?;
     ensure!(output.out.contains("late.raw"), "{output:?}");
     cluster
-        .ctl(&["volume", "adopt", "vol-a", "late.raw"])
+        .ctl(&["volume", "retain", "vol-a", "late.raw"])
         .await?
         .ended(0)?;
     check_disk(&cluster, "late.raw", late, "late")?;
@@ -415,7 +415,7 @@ async fn backup_on_a_volume_outlives_all_hosts() -> anyhow::Result<()> {
     let written = cluster.ctl(&create).await?.ended(0)?.json()?;
     ensure!(written["volume"] == "vol-a", "{written}");
     let name = written["name"].as_str().context("a name")?;
-    let files = ["volume", "files", "vol-a", "--orphans", "-o", "json"];
+    let files = ["volume", "files", "vol-a", "--unused", "-o", "json"];
     let files = cluster.ctl(&files).await?.ended(0)?;
     ensure!(!files.out.contains("backup"), "it is no disk: {files:?}");
 
@@ -436,7 +436,7 @@ async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
-    let create = ["cluster", "backup", "create", "--to", &backup];
+    let create = ["cluster", "backup", "create", "--to-dir", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     let names = ["first", "second"];
     let mut ids = Vec::new();

@@ -256,8 +256,11 @@ async fn shared_volume_separates_the_clusters() -> anyhow::Result<()> {
             "another cluster",
         )
         .await?;
-        west.refuses(&format!("volume adopt {SHARED} web.raw"), "another cluster")
-            .await?;
+        west.refuses(
+            &format!("volume retain {SHARED} web.raw"),
+            "another cluster",
+        )
+        .await?;
         east.refuses("volume unshare vol-a --with west", "still uses")
             .await?;
 

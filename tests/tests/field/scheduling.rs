@@ -46,8 +46,8 @@ async fn elsewhere(cluster: &TestCluster, name: &str, node: &str) -> anyhow::Res
 async fn tight_failover_matches_its_simulation() -> anyhow::Result<()> {
     let mut cluster = start_cluster(Setup::new(3, Leases::Short)).await?;
     // This leaves 500 MiB on n1 and 300 on n2, so the small VM must not take the larger gap.
-    run_vm(&cluster, "a", "n1", "--memory 500 --no-failover").await?;
-    run_vm(&cluster, "b", "n2", "--memory 700 --no-failover").await?;
+    run_vm(&cluster, "a", "n1", "--memory 500 --failover=false").await?;
+    run_vm(&cluster, "b", "n2", "--memory 700 --failover=false").await?;
     run_vm(
         &cluster,
         "web",

@@ -261,7 +261,7 @@ fn a_changed_password_suspends_sign_ins_until_it_is_entered() -> anyhow::Result<
             keeps_running(&cluster).await?;
 
             cluster
-                .refuses("volume adopt store DB.RAW", "no disk file")
+                .refuses("volume retain store DB.RAW", "no disk file")
                 .await?;
             server.set_password("Another-one-2");
             server.crash_and_restart();
@@ -303,7 +303,7 @@ fn an_existing_image_is_adopted_and_exported() -> anyhow::Result<()> {
             cluster
                 .refuses("-y volume delete-file store vm-100-disk-0", "no disk file")
                 .await?;
-            cluster.does("volume adopt store vm-100-disk-0").await?;
+            cluster.does("volume retain store vm-100-disk-0").await?;
             cluster
                 .does(
                     "vm create db --no-start --disk store:1MiB --disk store:existing:vm-100-disk-0",
@@ -319,7 +319,7 @@ fn an_existing_image_is_adopted_and_exported() -> anyhow::Result<()> {
             ensure!(std::fs::read(&raw)?[511..513] == [9, 7]);
 
             server.rbd(&["create", "--size", "1M", "vms/unused"]);
-            cluster.does("volume adopt store unused").await?;
+            cluster.does("volume retain store unused").await?;
             cluster.does("-y volume delete-file store unused").await?;
             let is_gone =
                 async || Ok((!server.rbd(&["ls", "vms"]).contains("unused")).then_some(()));

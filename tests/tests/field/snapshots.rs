@@ -105,7 +105,7 @@ async fn back_up(
 ) -> anyhow::Result<Value> {
     let before = cluster.witness(vm)?;
     let to = folder.display().to_string();
-    let backup = ["-o", "json", "vm", "backup", vm, "--to", &to];
+    let backup = ["-o", "json", "vm", "backup", vm, "--to-dir", &to];
     let manifest = cluster.ctl(&backup).await?.ended(0)?.json()?;
     let later = flushes(cluster, vm, cluster.witness(vm)? + FURTHER).await?;
     let file = manifest["disks"][0]["file"].as_str().context("a file")?;
@@ -175,7 +175,13 @@ async fn incremental_backup_of_a_running_vm_restores() -> anyhow::Result<()> {
         .max();
     let last = last.context("a description")?.display().to_string();
     let restore = [
-        "vm", "restore", &last, "--name", "copy", "--volume", "vol-a",
+        "vm",
+        "restore",
+        &last,
+        "--name",
+        "copy",
+        "--to-volume",
+        "vol-a",
     ];
     cluster.ctl(&restore).await?.ended(0)?;
     // The restored guest finds another VM's blocks, and reports them as errors.

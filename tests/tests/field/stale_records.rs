@@ -80,7 +80,7 @@ async fn restore_keeps_disks_that_were_created_or_added_later() -> anyhow::Resul
     let skipped = format!("skipped {added}: it is a disk of the existing VM extended");
     cluster.refuses(scan, &skipped).await?;
     for advice in [
-        format!("volume adopt vol-a {added}"),
+        format!("volume retain vol-a {added}"),
         format!("vm set extended --self-check --add-disk vol-a:existing:{added}"),
         "vm set extended --accept-disks".to_owned(),
     ] {
@@ -98,7 +98,7 @@ async fn take_back_discards_snapshots_and_starts_a_full_backup() -> anyhow::Resu
         pair.share().await?;
         let [east, west] = &mut pair.0;
         let folder = tempfile::tempdir()?;
-        let backup = format!("vm backup db --to {}", folder.path().display());
+        let backup = format!("vm backup db --to-dir {}", folder.path().display());
         east.does(&format!("vm create db --self-check {TWO_DISKS}"))
             .await?;
         east.does("vm snapshot create db first").await?;

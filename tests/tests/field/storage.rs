@@ -38,7 +38,7 @@ async fn deletion_outlasts_an_outage_or_keeps_disks() -> anyhow::Result<()> {
         .ctl(&["-y", "vm", "delete", "kept", "--keep-disks"])
         .await?
         .ended(0)?;
-    let orphans = ["volume", "files", "vol-a", "--orphans", "-o", "json"];
+    let orphans = ["volume", "files", "vol-a", "--unused", "-o", "json"];
     let listed = cluster.ctl(&orphans).await?.json()?;
     let file = listed[0]["path"].as_str().context("a kept file")?;
     ensure!(

@@ -77,7 +77,7 @@ async fn several_vms(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster
         .refuses(&apply(vm("b", 2) + &vm("''", 1))?, "needs a name")
         .await?;
-    let line = apply(vm("Web_01", 1))? + " --diff";
+    let line = apply(vm("Web_01", 1))? + " --dry-run";
     cluster.refuses(&line, "did you mean web-01?").await?;
     cluster.refuses("vm show d", "E-NOTFOUND").await?;
     ensure!(cluster.vm("b").await?.spec.is_some_and(|it| it.vcpus == 1));
@@ -128,7 +128,7 @@ fn limits(cluster: &TestCluster) -> anyhow::Result<()> {
             format!("{clusterctl} vm apply -f {file}"),
             format!("{clusterctl} vm create x --ssh-key {file}"),
             format!("{clusterctl} vm create x --user-data {file}"),
-            format!("{clusterctl} cluster trust add x --ca {file}"),
+            format!("{clusterctl} cluster trust add x --ca-file {file}"),
             format!("{clusterctl} status --token-file {file}"),
             format!("clusterctl plan --from {file}"),
             format!("clusterd --config {file} check-config"),

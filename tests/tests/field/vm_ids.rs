@@ -38,9 +38,9 @@ async fn forwarded_requests_ignore_a_vm_named_after_the_id() -> anyhow::Result<(
     cluster.stop("db").await?;
     let expected = std::fs::read(volume.path().join(&db.disks[0].path))?;
     let to = backups.path().display();
-    let backup = json(&cluster, &format!("vm backup db --to {to}")).await?;
+    let backup = json(&cluster, &format!("vm backup db --to-dir {to}")).await?;
     let manifest = format!("{to}/{}.json", text(&backup, "name"));
-    let restore = format!("vm restore {manifest} --name copy --volume vol-a --no-start");
+    let restore = format!("vm restore {manifest} --name copy --to-volume vol-a --no-start");
     cluster.does(&restore).await?;
     let copy = cluster.vm("copy").await?;
     ensure!(std::fs::read(cluster.local.nfs_root().join(&copy.disks[0].path))? == expected);

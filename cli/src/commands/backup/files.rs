@@ -20,10 +20,10 @@ use crate::{Context, backup_directory};
 #[derive(Debug, clap::Args)]
 struct SourceArgs {
     /// The volume that holds the backup. To read another cluster's, give its URL.
-    #[arg(long, alias = "from-volume", value_name = "VOLUME")]
+    #[arg(long, value_name = "VOLUME")]
     volume: String,
     /// The device or label of the file system. Default: the only one that has the path.
-    #[arg(long, alias = "fs", value_name = "DEVICE")]
+    #[arg(long, value_name = "DEVICE")]
     file_system: Option<String>,
     /// The file with the key of an encrypted backup, if the cluster does not have it.
     #[arg(long, value_name = "FILE")]

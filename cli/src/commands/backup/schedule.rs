@@ -23,13 +23,10 @@ pub enum Command {
     /// Create a schedule. If it exists, omitted options keep their values.
     ///
     /// A new schedule needs --to-volume, a selection of VMs and a retention rule.
-    #[command(
-        aliases = ["add", "create"],
-        after_help = "\
+    #[command(after_help = "\
 Examples:
   clusterctl backup schedule set nightly --tag prod --to-volume backups --at 02:00 --keep-daily 7 --keep-weekly 4
-  clusterctl backup schedule set db --vm db --to-volume backups --every 1h --keep-last 24"
-    )]
+  clusterctl backup schedule set db --vm db --to-volume backups --every 1h --keep-last 24")]
     Set(Box<SetArgs>),
     /// Change a schedule. Omitted options keep their values.
     ///
@@ -41,10 +38,8 @@ Examples:
   clusterctl backup schedule update nightly --at 01:30 --time-zone Europe/Berlin --compress")]
     Update(Box<SetArgs>),
     /// List the schedules, and the VMs whose backups are missing, have failed or are overdue.
-    #[command(alias = "ls")]
     List,
     /// Remove a schedule. Its backups are kept.
-    #[command(alias = "rm")]
     Remove {
         /// The schedule.
         name: String,

@@ -25,7 +25,6 @@ pub enum Command {
         to: Option<PathBuf>,
     },
     /// List the connected node's backups. Each node keeps its own.
-    #[command(alias = "ls")]
     List,
     /// Read a whole backup to verify it, and summarize its contents.
     Verify {

@@ -21,7 +21,7 @@ pub enum Command {
         /// A local name for the other cluster.
         name: String,
         /// A PEM file with the other cluster's root certificate.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long = "ca-file", value_name = "FILE")]
         ca: PathBuf,
     },
     /// List trusted clusters.

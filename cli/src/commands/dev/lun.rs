@@ -8,14 +8,7 @@ use crate::local::LocalCluster;
 
 const VOLUME: &str = "san";
 
-#[derive(Debug, Default, clap::Args)]
-pub(crate) struct LunArgs {
-    /// Also add the volume `san`: a sparse file of this size, used as a shared LUN. A file has no fence.
-    #[arg(long = "lun", value_name = "SIZE", value_parser = parse_size)]
-    pub(super) lun_mib: Option<u64>,
-}
-
-fn parse_size(text: &str) -> Result<u64, String> {
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
     match crate::commands::vm::parse_mib(text)? {
         mib @ 256..=0x80_0000 => Ok(mib),
         _ => Err("the size must be between 256 MiB and 8 TiB".into()),

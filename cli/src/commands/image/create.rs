@@ -62,7 +62,7 @@ pub(crate) struct MoveArgs {
     /// The image's name.
     name: String,
     /// The destination volume.
-    #[arg(long, value_name = "VOLUME", alias = "to-volume")]
+    #[arg(long, value_name = "VOLUME")]
     volume: String,
 }
 

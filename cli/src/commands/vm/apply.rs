@@ -30,7 +30,7 @@ pub struct ApplyArgs {
     #[arg(long, short = 'f')]
     file: PathBuf,
     /// Only validate the file, and show the changes and when each would apply.
-    #[arg(long = "dry-run", alias = "diff")]
+    #[arg(long = "dry-run")]
     diff: bool,
     /// Do not start a newly created VM.
     #[arg(long)]

@@ -26,7 +26,7 @@ pub struct BackupArgs {
     /// The VM. It may be running.
     vm: String,
     /// Write the backup to this directory on this host.
-    #[arg(long, value_name = "DIRECTORY", group = "destination")]
+    #[arg(long = "to-dir", value_name = "DIRECTORY", group = "destination")]
     to: Option<PathBuf>,
     /// Write the backup to this volume.
     #[arg(long, value_name = "VOLUME", group = "destination")]

@@ -117,9 +117,6 @@ pub struct CreateArgs {
     /// Restart the VM on another node when its node is lost (high availability). Default: true.
     #[arg(long, value_name = "BOOL")]
     failover: Option<bool>,
-    /// The same as --failover=false.
-    #[arg(long, hide = true, conflicts_with = "failover")]
-    no_failover: bool,
     /// Protect the VM from deletion.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     protected: Option<bool>,
@@ -128,11 +125,8 @@ pub struct CreateArgs {
     /// Action when the VM's node loses its lease: freeze or run-until-fenced. Default: freeze.
     ///
     /// `run-until-fenced` keeps the VM running until the storage server rejects its I/O.
-    #[arg(long, value_name = "ACTION", value_parser = on_isolation)]
+    #[arg(long = "on-lease-loss", value_name = "ACTION", value_parser = on_isolation)]
     on_isolation: Option<OnIsolation>,
-    /// The same as --on-lease-loss run-until-fenced.
-    #[arg(long, hide = true, conflicts_with = "on_isolation")]
-    run_until_fenced: bool,
     /// Action when the guest reboots: restart or stop.
     #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = on_end)]
     on_reboot: OnEnd,
@@ -150,7 +144,7 @@ pub struct CreateArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "POLICY", value_parser = hot_guest)]
+    #[arg(long = "convergence", value_name = "POLICY", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport for live migration: tcp, compression, multichannel or rdma. Default: the
     /// source node's setting, then the cluster's.
@@ -242,11 +236,6 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
             overwrite_disks: true,
         }),
     };
-    let on_isolation = if args.run_until_fenced {
-        OnIsolation::RunUntilFenced
-    } else {
-        args.on_isolation.unwrap_or(OnIsolation::Freeze)
-    };
     let mut spec = VmSpec {
         vcpus: args.cpu.unwrap_or(vcpus),
         memory_mib,
@@ -254,8 +243,8 @@ fn spec(args: &CreateArgs) -> Result<VmSpec, CliError> {
         disks,
         nics,
         priority: Some(args.priority.into()),
-        failover: Some(args.failover.unwrap_or(!args.no_failover)),
-        on_isolation: on_isolation.into(),
+        failover: Some(args.failover.unwrap_or(true)),
+        on_isolation: args.on_isolation.unwrap_or(OnIsolation::Freeze).into(),
         on_reboot: args.on_reboot.into(),
         on_crash: args.on_crash.into(),
         downtime_max_ms: args.downtime_max_ms,
@@ -541,14 +530,11 @@ mod tests {
     }
 
     #[test]
-    fn former_switches_give_the_same_vm() {
-        let former = of("x w --self-check --no-failover --run-until-fenced").unwrap();
-        let current = of(
-            "x w --self-check --failover=false --on-isolation run-until-fenced --protected=false",
-        );
-        assert_eq!(former, current.unwrap());
-        assert_eq!(former.failover, Some(false));
-        assert_eq!(former.on_isolation(), OnIsolation::RunUntilFenced);
+    fn policies_reach_the_specification() {
+        let spec =
+            of("x w --self-check --failover=false --on-lease-loss run-until-fenced").unwrap();
+        assert_eq!(spec.failover, Some(false));
+        assert_eq!(spec.on_isolation(), OnIsolation::RunUntilFenced);
         assert_eq!(
             of("x --protected w --self-check").unwrap().protected,
             Some(true)

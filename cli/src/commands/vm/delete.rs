@@ -10,13 +10,6 @@ use crate::client::CliError;
 use crate::commands::volume::trash;
 use crate::output::{self, Format};
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct PurgeArgs {
-    /// Delete the disks and snapshots permanently. Without this, a deletion that the trash cannot keep is refused.
-    #[arg(long, conflicts_with = "keep_disks")]
-    pub(super) purge: bool,
-}
-
 pub(super) async fn run(
     c: &Context,
     name: &str,

@@ -25,7 +25,7 @@ pub struct MoveStorageArgs {
     #[arg(long, default_value = "0", value_parser = user_text::quantity::bytes_s)]
     bandwidth: u64,
     /// Only check whether the disks can be moved, and list every obstacle.
-    #[arg(long, alias = "check")]
+    #[arg(long)]
     dry_run: bool,
 }
 
@@ -62,7 +62,7 @@ pub struct MigrateArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "POLICY", value_parser = create::hot_guest)]
+    #[arg(long = "convergence", value_name = "POLICY", value_parser = create::hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport: tcp, compression, multichannel or rdma. Default: the VM's setting, then
     /// the source node's, then the cluster's.

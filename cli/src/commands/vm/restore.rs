@@ -31,7 +31,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// The volume for all disks. Default: the volumes named in the backup, or with --in-place the VM's own.
-    #[arg(long, value_name = "VOLUME")]
+    #[arg(long = "to-volume", value_name = "VOLUME")]
     volume: Option<String>,
     /// Do not start the VM.
     #[arg(long)]

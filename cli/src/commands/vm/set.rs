@@ -56,7 +56,7 @@ pub struct SetArgs {
     /// `slow` throttles the guest. `leave` abandons the migration. `stop` pauses the guest for up
     /// to a minute. `post-copy` switches over immediately and fetches the remaining memory on
     /// demand; until that completes, a failure of either node loses the running VM.
-    #[arg(long, value_name = "POLICY", value_parser = hot_guest)]
+    #[arg(long = "convergence", value_name = "POLICY", value_parser = hot_guest)]
     hot_guest: Option<HotGuest>,
     /// Memory transport for live migration: tcp, compression, multichannel or rdma.
     #[arg(long, value_name = "TRANSPORT", value_parser = transport)]
@@ -65,7 +65,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "MODEL")]
     cpu_model: Option<String>,
     /// Action when the VM's node loses its lease: freeze or run-until-fenced.
-    #[arg(long, value_name = "ACTION", value_parser = on_isolation)]
+    #[arg(long = "on-lease-loss", value_name = "ACTION", value_parser = on_isolation)]
     on_isolation: Option<OnIsolation>,
     /// Add a disk, such as vol-a:100GiB, in the format of `vm create --disk`.
     #[arg(long, value_name = "DISK", value_parser = devices::disk)]

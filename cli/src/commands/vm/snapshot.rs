@@ -21,7 +21,6 @@ use crate::output::{self, Format};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Take a snapshot of all of a VM's disks, even while it runs.
-    #[command(alias = "take")]
     #[command(after_help = "Examples:
   clusterctl vm snapshot create web before-upgrade
   clusterctl vm snapshot create web before-upgrade --memory")]
@@ -50,7 +49,6 @@ pub enum Command {
     #[command(subcommand)]
     Schedule(schedule::Command),
     /// List a VM's snapshots and the space that they use.
-    #[command(alias = "ls")]
     List {
         /// The VM's name.
         vm: String,
@@ -59,7 +57,6 @@ pub enum Command {
         all: bool,
     },
     /// Delete a snapshot. Its space is freed in the background.
-    #[command(alias = "rm")]
     Delete {
         /// The VM's name.
         vm: String,
@@ -67,7 +64,6 @@ pub enum Command {
         name: String,
     },
     /// Revert a stopped VM to a snapshot. Later writes are lost, unless another snapshot has them.
-    #[command(aliases = ["rollback", "restore"])]
     #[command(after_help = "Examples:
   clusterctl vm snapshot revert web before-upgrade
   clusterctl vm snapshot revert web --cancel")]

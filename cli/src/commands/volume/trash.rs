@@ -55,7 +55,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     deletion: Option<u64>,
     /// Give the restored VM another name.
-    #[arg(long = "as", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     new_name: Option<String>,
 }
 

@@ -36,7 +36,7 @@ export class Cluster {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "baton-e2e-")));
     await writeFile(join(cluster.directory, "extra.toml"), await config(cluster.directory));
     const { nodes } = await cluster.json<{ nodes: { name: string; address: string }[] }>(
-      ...["dev", "up", "--folder", cluster.folder],
+      ...["dev", "up", "--dir", cluster.folder],
     );
     cluster.addresses = new Map(nodes.map((node) => [node.name, node.address]));
     // Tests assert where VMs run, and kill the same node several times.
@@ -116,12 +116,12 @@ export class Cluster {
 
   /** Simulates a power failure. */
   async kill(node: string): Promise<void> {
-    await this.ctl("dev", "kill", node, "--folder", this.folder);
+    await this.ctl("dev", "kill", node, "--dir", this.folder);
   }
 
   /** Kills only clusterd, so that the node's VMs keep running. */
   async killDaemon(node: string): Promise<void> {
-    await this.ctl("dev", "kill", node, "--clusterd", "--folder", this.folder);
+    await this.ctl("dev", "kill", node, "--clusterd", "--dir", this.folder);
   }
 
   /** Suspends or resumes the server of vol-a. */
@@ -130,7 +130,7 @@ export class Cluster {
   }
 
   async restart(node: string): Promise<void> {
-    await this.ctl("dev", "start", node, "--folder", this.folder);
+    await this.ctl("dev", "start", node, "--dir", this.folder);
   }
 
   /** Waits until the node accepts VMs again. */
@@ -149,7 +149,7 @@ export class Cluster {
   }
 
   async stop(): Promise<void> {
-    await this.ctl("dev", "down", "--folder", this.folder);
+    await this.ctl("dev", "down", "--dir", this.folder);
     await rm(this.directory, { recursive: true, force: true });
   }
 }

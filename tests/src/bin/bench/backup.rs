@@ -76,7 +76,7 @@ impl Target {
     fn backup(self, vm: &str) -> String {
         match self {
             Target::Volume => format!("vm backup {vm} --to-volume {BACKUPS}"),
-            Target::Local => format!("vm backup {vm} --to local"),
+            Target::Local => format!("vm backup {vm} --to-dir local"),
         }
     }
 

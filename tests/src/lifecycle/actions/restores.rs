@@ -56,7 +56,7 @@ impl World {
         let folder = self.cluster.folder.join("encrypted");
         fs::create_dir(&folder)?;
         self.cluster.client.run("backup key create encrypted/key")?;
-        let back_up = format!("vm backup {vm} --to encrypted --key-file encrypted/key");
+        let back_up = format!("vm backup {vm} --to-dir encrypted --key-file encrypted/key");
         self.apply_pending(&vm)?;
         self.cluster.client.run(&back_up)?;
         self.write_to(&vm)?;

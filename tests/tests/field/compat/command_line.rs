@@ -191,8 +191,7 @@ fn hidden_aliases_are_not_breaking_changes() -> anyhow::Result<()> {
         "clusterctl: env REMOVED",
         "clusterd: key removed",
     ];
-    let kept =
-        "clusterctl evacuate\nclusterctl vm rm: requires 2\nclusterctl vm start --on VALUE\n";
+    let kept = "clusterctl migrate --check\nclusterctl vm delete: requires 2\nclusterctl vm start --on VALUE\n";
     let old = kept.to_owned() + &broken.join("\n");
     assert_eq!(
         Programs::current()?.missing(&old, &BTreeSet::new())?,

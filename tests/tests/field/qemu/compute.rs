@@ -135,7 +135,7 @@ async fn vm_with_every_slot_used_migrates_resumes_and_fails_over() -> anyhow::Re
 
     cluster.does("vm snapshot create pc grown --memory").await?;
     cluster.does("vm stop pc --force").await?;
-    cluster.does("vm snapshot restore pc grown --yes").await?;
+    cluster.does("vm snapshot revert pc grown --yes").await?;
     cluster.does("vm start pc --on n1").await?;
     wait_working(&cluster, 1).await?;
     guest_has(&cluster, 2, 384).await?;

@@ -81,7 +81,7 @@ async fn remembers(cluster: &TestCluster) -> anyhow::Result<()> {
         .await?;
     cluster.does("vm snapshot delete pc frozen --yes").await?;
     cluster.does("vm stop pc --force").await?;
-    cluster.does("vm snapshot restore pc then --yes").await?;
+    cluster.does("vm snapshot revert pc then --yes").await?;
     cluster.does("vm start pc --on n3").await?;
     wait_working(cluster, 1).await?;
     let words = cluster
@@ -108,7 +108,9 @@ async fn changes_by_a_file(cluster: &TestCluster, file: &str) -> anyhow::Result<
     cluster.does(&format!("vm apply -f {file}")).await?;
     ensure!(cluster.does("vm show pc -o yaml").await? == shown);
     std::fs::write(file, shown.replace("memory_mib: 256", "memory_mib: 384"))?;
-    let would = cluster.does(&format!("vm apply -f {file} --diff")).await?;
+    let would = cluster
+        .does(&format!("vm apply -f {file} --dry-run"))
+        .await?;
     ensure!(
         would.contains("384") && would.contains("next start"),
         "{would}"

@@ -48,7 +48,10 @@ async fn uefi_variables_and_tpm_follow_the_vm() -> anyhow::Result<()> {
     check_and_increment(&cluster, "twin", first + 3).await?;
     let folder = tempfile::tempdir()?;
     cluster
-        .does(&format!("vm backup pc --to {}", folder.path().display()))
+        .does(&format!(
+            "vm backup pc --to-dir {}",
+            folder.path().display()
+        ))
         .await?;
     let mut files = std::fs::read_dir(folder.path())?
         .flatten()

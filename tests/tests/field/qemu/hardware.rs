@@ -42,7 +42,9 @@ async fn a_revision_survives_clone_restore_and_apply() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let path = folder.path().display();
     cluster.does("vm clone pc cloned --no-start").await?;
-    cluster.does(&format!("vm backup pc --to {path}")).await?;
+    cluster
+        .does(&format!("vm backup pc --to-dir {path}"))
+        .await?;
     for entry in std::fs::read_dir(&folder)? {
         let file = entry?.path().display().to_string();
         if file.ends_with(".json") {
@@ -88,7 +90,10 @@ async fn node_check_names_a_device_that_qemu_lacks() -> anyhow::Result<()> {
         ..Setup::default()
     })
     .await?;
-    let checked = cluster.ctl(&["node", "check", "n1", "--json"]).await?.out;
+    let checked = cluster
+        .ctl(&["node", "check", "n1", "-o", "json"])
+        .await?
+        .out;
     ensure!(
         checked.contains("absent-nic") && checked.matches("guests cannot start").count() == 1,
         "{checked}"

@@ -139,7 +139,7 @@ async fn migration_survives_link_failure_and_reboot() -> anyhow::Result<()> {
 
 /// Starts a migration that does not converge. Its second round, and any post-copy, take seconds.
 pub(super) async fn begin_post_copy(cluster: &TestCluster, to: &str) -> anyhow::Result<String> {
-    let options = "--transport tcp --hot-guest post-copy --downtime-max-ms 50 --bandwidth 25MiB";
+    let options = "--transport tcp --convergence post-copy --downtime-max-ms 50 --bandwidth 25MiB";
     let id = begin(cluster, &format!("--to {to} {options}")).await?;
     let is_nearly_copied = |view: &MigrationView| view.sent_bytes > 40 * MIB;
     reached(cluster, &id, "most of the first round", is_nearly_copied).await?;
@@ -201,7 +201,7 @@ async fn post_copy_survives_abort_and_hung_source() -> anyhow::Result<()> {
 
     // The same QEMU can then be a source, and post-copy that is allowed but not needed changes nothing.
     cluster.shell(VM, "worker pause 50").await?;
-    let view = migrate(&cluster, "--to n1 --hot-guest post-copy").await?;
+    let view = migrate(&cluster, "--to n1 --convergence post-copy").await?;
     ensure!(!view.why_stopped_copying.contains("post-copy"), "{view:?}");
     Ok(())
 }
@@ -274,7 +274,7 @@ async fn a_busy_guest_migrates_only_with_throttling() -> anyhow::Result<()> {
     cluster.shell(VM, "worker pause 5").await?;
     // Even a guest that is short of CPU time dirties memory faster than this.
     let options = "--transport tcp --bandwidth 8MiB --downtime-max-ms 300";
-    let id = begin(&cluster, &format!("{options} --hot-guest leave")).await?;
+    let id = begin(&cluster, &format!("{options} --convergence leave")).await?;
     let view = cluster.wait_migration(&id).await?;
     ensure!(view.reason.contains("does not converge"), "{view:?}");
     let view = migrate(&cluster, options).await?;

@@ -55,7 +55,10 @@ async fn a_slow_guest_gets_time_to_freeze_and_to_shut_down() -> anyhow::Result<(
     cluster.shell(VM, slow_agent).await?;
     let folder = tempfile::tempdir()?;
     let backup = cluster
-        .does(&format!("vm backup pc --to {}", folder.path().display()))
+        .does(&format!(
+            "vm backup pc --to-dir {}",
+            folder.path().display()
+        ))
         .await?;
     ensure!(backup.contains("(quiesced)"), "{backup}");
     cluster.does("vm set pc --freeze-timeout 1s").await?;

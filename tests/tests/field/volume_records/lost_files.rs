@@ -39,7 +39,7 @@ async fn lost_image_and_map_are_named() -> anyhow::Result<()> {
     site.link("web", "base").await?;
     site.write("web", 2).await?;
     fs::remove_file(root.join(image))?;
-    let download = format!("vm backup web --to {}", site.path("backups").display());
+    let download = format!("vm backup web --to-dir {}", site.path("backups").display());
     for line in [
         "vm move-storage web --to-volume other",
         "vm backup web --to-volume other",

@@ -56,12 +56,10 @@ pub(super) enum System {
     Proxmox,
     /// An .ova or .ovf file, as exported by VMware, VirtualBox and oVirt. The disks are extracted to
     /// $TMPDIR.
-    #[value(alias = "ovf")]
     Ova,
     /// A VMware .vmx file, or its directory.
     Vmx,
     /// The JSON file that the PowerShell command below writes on a Hyper-V host.
-    #[value(alias = "hyper-v")]
     Hyperv,
 }
 

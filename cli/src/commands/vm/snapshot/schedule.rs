@@ -20,12 +20,9 @@ pub enum Command {
     /// Create a schedule. If it exists, omitted options keep their values.
     ///
     /// A new schedule needs --vm or --tag, and a retention rule. It deletes only the snapshots that it has taken itself.
-    #[command(
-        aliases = ["add", "create"],
-        after_help = "\
+    #[command(after_help = "\
 Examples:
-  clusterctl vm snapshot schedule set hourly --tag prod --every 1h --keep-last 12 --keep-daily 7"
-    )]
+  clusterctl vm snapshot schedule set hourly --tag prod --every 1h --keep-last 12 --keep-daily 7")]
     Set(SetArgs),
     /// Change a schedule. Omitted options keep their values, and a count of 0 removes a retention rule.
     #[command(after_help = "\
@@ -33,10 +30,8 @@ Examples:
   clusterctl vm snapshot schedule update hourly --keep-weekly 4")]
     Update(SetArgs),
     /// List the schedules, and the VMs whose snapshots were refused.
-    #[command(alias = "ls")]
     List,
     /// Remove a schedule. Its snapshots are kept.
-    #[command(alias = "rm")]
     Remove {
         /// The schedule.
         name: String,

@@ -78,7 +78,7 @@ export function RestoreDialog({ backup, exists }: { backup: Backup; exists: bool
     "from-volume": backup.volume,
     "in-place": in_place,
     name: name !== backup.vm && name,
-    volume,
+    "to-volume": volume,
     "key-file": needsKey && "backup.key",
     "no-start": !start,
     connect,

@@ -49,7 +49,7 @@ function useAllowance(initial?: Schema<"Allowance"> | null) {
   const flags = {
     volume: listFlag(allowance.volumes, initial?.volumes),
     network: listFlag(allowance.networks, initial?.networks),
-    directory: listFlag(allowance.directories, initial?.directories),
+    dir: listFlag(allowance.directories, initial?.directories),
     "max-memory": limitFlag(memory === undefined ? undefined : sizeText(memory * MIB), initial?.memory_mib),
     "max-vcpus": limitFlag(allowance.vcpus?.toString(), initial?.vcpus),
     "max-storage": limitFlag(storage === undefined ? undefined : sizeText(storage), initial?.storage_bytes),

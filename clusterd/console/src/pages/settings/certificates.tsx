@@ -133,7 +133,7 @@ function TrustDialog() {
       title="Trust a cluster"
       action="Trust"
       operation="TrustAdd"
-      command={clusterctl("cluster trust add", [name || "NAME"], { ca: "ca.crt" })}
+      command={clusterctl("cluster trust add", [name || "NAME"], { "ca-file": "ca.crt" })}
       onSubmit={() => call("TrustAdd", { path: { name }, body: { root_pem } })}
     >
       <TextField label="Name" required {...field("name")} />

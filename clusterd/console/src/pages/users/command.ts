@@ -1,4 +1,4 @@
-// Builds the `clusterctl sign-in … set` commands, which change only the settings that they name.
+// Builds the `clusterctl auth … set` commands, which change only the settings that they name.
 import type { Schema } from "../../api/types";
 import { shellQuote } from "../../lib/command";
 
