@@ -16,7 +16,6 @@
 //! | `user_data` | Reads files of cloud-init user data |
 //! | `prompt` | Reads answers and secrets from the terminal |
 //! | `password` | Reads passwords from files and prompts |
-//! | `ca_file` | CA certificates in PEM or DER |
 //! | [`output`] | Tables, JSON, YAML and confirmation prompts |
 //! | [`contexts`] | Saved connections |
 //! | `logins` | The contexts that hold a session |
@@ -41,7 +40,6 @@ mod stderr;
 
 mod action;
 mod backup_directory;
-mod ca_file;
 pub mod client;
 pub mod commands;
 mod compat;

@@ -17,6 +17,7 @@
 //! | [`typeahead`] | Resends console input after a migration |
 //! | [`unix`] | gRPC on Unix sockets |
 //! | [`tls`] | TLS between cluster members |
+//! | [`ca_file`] | Reads CA certificates in PEM or DER |
 //! | [`token`] | Join, pairing and access tokens |
 //! | [`machine_file`] | A VM's description for its monitor |
 //! | [`yaml_nesting`] | Limits the depth of YAML before it is parsed |
@@ -60,6 +61,7 @@ pub const WARNING_KEY: &str = "baton-warning";
 pub const HIDDEN_TEXT: &str = "(hidden from viewers)";
 
 pub mod address;
+pub mod ca_file;
 pub mod cloud_init;
 pub mod confirm;
 mod field_count;

@@ -25,7 +25,6 @@ use storage_disk::disk::{
 };
 use storage_disk::store::{Store, VolumeError, VolumeRef};
 use storage_disk::volume::DiskPath;
-use user_text::file;
 
 use crate::offline::{self, OfflineVolume};
 use listener::ExportListener;
@@ -119,8 +118,8 @@ pub enum ExportError {
     /// The file system lost data (`dir:` only).
     #[error("disk `{path}` has failed: {reason}")]
     Failed { path: DiskPath, reason: String },
-    #[error("cannot read {}: {source}", path.display())]
-    Read { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Authority(io::Error),
     #[error(transparent)]
     Tls(#[from] ServerTlsError),
     #[error("cannot listen on {at}: {source}")]
@@ -134,12 +133,7 @@ pub async fn export(
     stop: impl Future<Output = ()>,
 ) -> Result<(), ExportError> {
     let authority = match &args.tls_ca {
-        Some(path) => {
-            file::read(path, file::CONFIG_BYTES_MAX).map_err(|source| ExportError::Read {
-                path: path.clone(),
-                source,
-            })?
-        }
+        Some(path) => proto::ca_file::read_as_pem(path).map_err(ExportError::Authority)?,
         None => String::new(),
     };
     let url = user_text::volume::url(&args.volume);

@@ -12,7 +12,7 @@ use storage_disk::dialer::Dialer;
 use storage_disk::store::{Store, VolumeRef};
 use storage_disk::volume::DiskPath;
 use tokio::signal::unix::{SignalKind, signal};
-use user_text::{escape, file};
+use user_text::escape;
 
 /// glibc returns large blocks to the kernel at once, so bulk data would fault in fresh pages for every message.
 #[global_allocator]
@@ -69,8 +69,7 @@ struct BackupsArgs {
 
 async fn backups(args: BackupsArgs) -> anyhow::Result<()> {
     let authority = match &args.tls_ca {
-        Some(path) => file::read(path, file::CONFIG_BYTES_MAX)
-            .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?,
+        Some(path) => proto::ca_file::read_as_pem(path)?,
         None => String::new(),
     };
     let store = Store::new(Dialer::default());

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use proto::admin::{SignInSettings, SignInSettingsGetRequest};
 
 use crate::client::{CliError, Connection};
-use crate::{Context, ca_file, output};
+use crate::{Context, output};
 
 /// Subcommands of `auth`.
 #[derive(Debug, Subcommand)]
@@ -40,8 +40,11 @@ pub(super) struct AuthorityArgs {
 impl AuthorityArgs {
     pub(super) fn apply(&self, ca_pem: &mut String) -> Result<(), CliError> {
         if self.system_ca || !self.ca_file.is_empty() {
-            let files = self.ca_file.iter().map(|path| ca_file::read_as_pem(path));
-            *ca_pem = files.collect::<Result<String, CliError>>()?;
+            let files = self
+                .ca_file
+                .iter()
+                .map(|it| proto::ca_file::read_as_pem(it));
+            *ca_pem = files.collect::<std::io::Result<String>>()?;
         }
         Ok(())
     }

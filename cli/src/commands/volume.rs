@@ -5,7 +5,7 @@ pub(crate) mod set;
 pub(crate) mod show;
 pub(crate) mod trash;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -15,6 +15,7 @@ use proto::admin::{
     VolumeFile, VolumeFileLeaveRequest, VolumeFilesRequest, VolumeListRequest, VolumeRemoveRequest,
     VolumeShareRequest, VolumeView,
 };
+use proto::ca_file::read_as_pem;
 
 use self::credentials::CredentialArgs;
 use crate::Context;
@@ -227,7 +228,7 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             protected_cache,
             credentials,
         } => {
-            let tls_ca = tls_ca.as_deref().map(read_authority).transpose()?;
+            let tls_ca = tls_ca.as_deref().map(read_as_pem).transpose()?;
             let request = VolumeAddRequest {
                 change: c.change(),
                 name,
@@ -438,27 +439,4 @@ fn file_row(file: &VolumeFile) -> Vec<String> {
             token => format!("t{token}"),
         },
     ]
-}
-
-/// The cluster's own limit. It also stops the reading of a wrong, large file.
-const AUTHORITY_BYTES_MAX: u64 = 16 << 10;
-
-pub(super) fn read_authority(path: &Path) -> Result<String, CliError> {
-    match user_text::file::read(path, AUTHORITY_BYTES_MAX) {
-        Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
-            Err(CliError::Local(format!(
-                "{} is longer than {AUTHORITY_BYTES_MAX} bytes; include only the CA certificates for the storage server",
-                path.display()
-            )))
-        }
-        Err(error) => Err(CliError::Local(format!(
-            "cannot read the certificate authority {}: {error}",
-            path.display()
-        ))),
-        Ok(text) if text.trim().is_empty() => Err(CliError::Local(format!(
-            "{} is empty; expected PEM certificates",
-            path.display()
-        ))),
-        Ok(text) => Ok(text),
-    }
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use proto::admin::{
     ClusterInitReply, ClusterInitRequest, NodeListRequest, NodeState, VolumeAddRequest,
 };
+use proto::ca_file::read_as_pem;
 
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::volume::credentials::CredentialArgs;
-use crate::commands::volume::read_authority;
 use crate::output::{self, Format};
 
 /// `cluster init`.
@@ -52,7 +52,7 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    let tls_ca = args.tls_ca.as_deref().map(read_authority).transpose()?;
+    let tls_ca = args.tls_ca.as_deref().map(read_as_pem).transpose()?;
     let mut connection = Connection::open(&c.given.socket()?).await?;
     let directory = args
         .standalone

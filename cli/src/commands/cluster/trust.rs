@@ -10,8 +10,6 @@ use crate::Context;
 use crate::client::CliError;
 use crate::output::{self, Format};
 
-const FILE_BYTES_MAX: u64 = 64 * 1024;
-
 /// Subcommands of `cluster trust`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -107,13 +105,7 @@ fn row(cluster: &TrustView) -> Vec<String> {
 /// The one certificate in a file, and its fingerprint.
 fn root(path: &Path) -> Result<(String, String), CliError> {
     let bad = |why: String| CliError::Local(format!("{}: {why}", path.display()));
-    let pem =
-        user_text::file::read(path, FILE_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
-    if pem.contains("PRIVATE KEY") {
-        return Err(bad(
-            "the file contains a private key; provide only the certificate".into(),
-        ));
-    }
+    let pem = proto::ca_file::read_as_pem(path)?;
     let certificates = proto::tls::certificates(&pem).map_err(|error| bad(error.to_string()))?;
     let [certificate] = certificates.as_slice() else {
         return Err(bad(format!(
@@ -147,13 +139,12 @@ mod tests {
             root(&path)
         };
         let (one, key) = certificate();
-        let (pem, sha256) = file(&one).expect("a root");
+        let (pem, sha256) = file(&format!("{one}{key}")).expect("a root");
         assert_eq!((pem.as_str(), sha256.len()), (one.as_str(), 64));
         let two = format!("{one}{}", certificate().0);
         for (bad, word) in [
             (two.as_str(), "2 certificates"),
-            ("nothing", "no certificate"),
-            (&format!("{one}{key}"), "private key"),
+            (&key, "not a certificate"),
         ] {
             let error = file(bad).expect_err("bad").to_string();
             assert!(error.contains(word), "{error}");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::client::{CliError, Server, presented_root};
 use crate::value_error::ValueError;
-use crate::{ca_file, output, prompt};
+use crate::{output, prompt};
 
 /// The expected root certificate. It overrides the context's, as after a rotation of the root.
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ impl TrustArgs {
         );
         if let Some(path) = &self.ca_file {
             // During a rotation, the file has two roots.
-            let certificates = ca_file::read(path)?;
+            let certificates = proto::ca_file::read(path)?;
             if certificates
                 .iter()
                 .all(|it| proto::tls::fingerprint(it) != root)

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use proto::admin::VolumeSetRequest;
+use proto::ca_file::read_as_pem;
 
 use super::credentials::CredentialArgs;
-use super::{print_fence, read_authority};
+use super::print_fence;
 use crate::Context;
 use crate::client::CliError;
 
@@ -56,7 +57,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
-    let tls_ca = args.tls_ca.as_deref().map(read_authority).transpose()?;
+    let tls_ca = args.tls_ca.as_deref().map(read_as_pem).transpose()?;
     let request = VolumeSetRequest {
         change: c.change(),
         name: args.name,

@@ -1,5 +1,6 @@
 //! Reads the certificates of a certificate authority, in PEM or DER.
 
+use std::io;
 use std::path::Path;
 
 use base64::Engine;
@@ -8,25 +9,23 @@ use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::client::CliError;
-
 /// The bytes that make one line of PEM (RFC 7468, section 2).
 const LINE_BYTES: usize = 48;
 
 /// Returns at least one certificate, and ignores the other sections of a PEM file.
-pub(crate) fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
+pub fn read(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let shown = path.display();
     let bytes = user_text::file::read_secret(path)
-        .map_err(|error| CliError::Local(format!("cannot read {}: {error}", path.display())))?;
+        .map_err(|error| io::Error::other(format!("cannot read {shown}: {error}")))?;
     parse(bytes).ok_or_else(|| {
-        CliError::Local(format!(
-            "{} is not a certificate in PEM or DER; on Windows, export it as X.509 (.cer), not as .p7b or .pfx",
-            path.display()
+        io::Error::other(format!(
+            "{shown} is not a certificate in PEM or DER; on Windows, export it as X.509 (.cer), not as .p7b or .pfx"
         ))
     })
 }
 
 /// Returns only the file's certificates, so that a private key beside them never leaves this host.
-pub(crate) fn read_as_pem(path: &Path) -> Result<String, CliError> {
+pub fn read_as_pem(path: &Path) -> io::Result<String> {
     let block = |certificate: &CertificateDer<'_>| {
         let line = |bytes: &[u8]| BASE64_STANDARD.encode(bytes) + "\n";
         let body: String = certificate.chunks(LINE_BYTES).map(line).collect();
@@ -68,6 +67,7 @@ mod tests {
             format!("Bag Attributes\n{private}{pem}").into_bytes(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.clone().into_bytes(),
+            [b"friendlyName: B\xfcro\n", pem.as_bytes()].concat(),
         ] {
             assert_eq!(converted(&saved).unwrap(), pem);
         }
