@@ -6,7 +6,7 @@ pub use user_text;
 
 /// Decodes a text file.
 pub fn text(bytes: &[u8]) -> Option<String> {
-    crate::text_file::decode(bytes).ok()
+    user_text::file::decode(bytes).ok()
 }
 
 /// Reads public SSH keys.

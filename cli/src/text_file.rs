@@ -3,8 +3,6 @@
 use std::io;
 use std::path::Path;
 
-pub(crate) use user_text::file::decode;
-
 use crate::client::CliError;
 
 /// Reads a file of at most `bytes_max` bytes. `-` is standard input.

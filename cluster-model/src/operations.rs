@@ -14,6 +14,7 @@ pub mod control;
 pub mod coverage;
 pub mod health;
 mod scheduled_snapshots;
+pub mod time_zones;
 mod verification;
 
 pub use crate::replicated::command::operations::{KeyCommand, OperationCommand, Report};

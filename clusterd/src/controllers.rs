@@ -11,6 +11,7 @@ mod noout;
 mod optimizer;
 mod planners;
 mod proposals;
+mod time_zones;
 
 pub use fences::run as fences;
 pub use fencing::run as fencing;
@@ -18,6 +19,7 @@ pub use membership::run as membership;
 pub(crate) use noout::run as noout;
 pub use optimizer::run as optimizer;
 pub use planners::run as planners;
+pub(crate) use time_zones::run as time_zones;
 
 use cluster_model::{ClusterState, Command, Rejection, RequestId, scheduling::decision};
 

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `grpc_methods` | Macros that implement gRPC services | Base |
 //! | [`clock`] | Boot time and wall time | Base |
+//! | `time_zones` | Reads the host's time zone database | Base |
 //! | `shortage` | Reads facts about the host despite a lack of file descriptors | Base |
 //! | `faults` | Broken optional parts and expiring certificates | Base |
 //! | [`fencing`] | Runs fence agents | Base |
@@ -51,8 +52,7 @@
 //! | [`recover`] | Recovery of trust or quorum | Subcommands |
 //! | [`host_stop`] | Evacuates or stops VMs when the host shuts down | Subcommands |
 //!
-//! Each module imports only from earlier rows. The layers are not directories, because users' log filters match module
-//! paths.
+//! Each module imports only from earlier rows.
 
 mod activity;
 pub mod admin;
@@ -99,6 +99,7 @@ pub mod service;
 mod shortage;
 mod smtp;
 pub mod telemetry;
+mod time_zones;
 pub mod trust;
 pub mod watchdog_device;
 pub mod webhook;

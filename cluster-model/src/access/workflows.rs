@@ -126,6 +126,7 @@ impl OperationCommand {
             OperationCommand::BackupKey(command) => Some(command.call()),
             OperationCommand::RunSchedule { .. }
             | OperationCommand::RunVerification { .. }
+            | OperationCommand::SetTimeZone { .. }
             | OperationCommand::Prepare { .. }
             | OperationCommand::Assign { .. }
             | OperationCommand::PowerOff { .. }

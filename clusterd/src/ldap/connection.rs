@@ -189,8 +189,9 @@ impl Entry {
 
     /// Reads a time in the form that Kerberos stores, in ms since the Unix epoch. The epoch itself means never.
     pub(super) fn time_ms(&self, attribute: &str) -> Option<i64> {
-        let time = chrono::NaiveDateTime::parse_from_str(self.text(attribute)?, "%Y%m%d%H%M%SZ");
-        Some(time.ok()?.and_utc().timestamp_millis()).filter(|it| *it > 0)
+        let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%SZ", self.text(attribute)?);
+        let time = jiff::tz::TimeZone::UTC.to_timestamp(time.ok()?);
+        Some(time.ok()?.as_millisecond()).filter(|it| *it > 0)
     }
 
     #[cfg(test)]

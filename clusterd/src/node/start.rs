@@ -394,6 +394,7 @@ impl NodeHandle {
         self.spawn(controllers::fencing(log.clone(), me.config.clone()));
         self.spawn(controllers::membership(log.clone(), leader, clock));
         self.spawn(controllers::noout(member.clone()));
+        self.spawn(controllers::time_zones(log.clone()));
         self.spawn(volumes::watch(me.node, log.clone(), host.clone()));
         self.spawn(luns::keep(
             me.node,

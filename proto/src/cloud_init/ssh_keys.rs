@@ -155,52 +155,12 @@ fn is_type_name(word: &str) -> bool {
     prefixes.iter().any(|prefix| word.starts_with(prefix))
 }
 
-/// The type of a complete key in the wire format (RFC 4253, section 6.6): a list of strings, the type first.
-fn key_type(mut blob: &[u8]) -> Option<&str> {
-    let name = str::from_utf8(take_string(&mut blob)?).ok()?;
-    if name.ends_with("-cert-v01@openssh.com") {
-        return after_certificate(name, blob)?.is_empty().then_some(name);
-    }
-    let mut lengths = Vec::new();
-    while !blob.is_empty() {
-        lengths.push(take_string(&mut blob)?.len());
-    }
-    let is_complete = match name {
-        "ssh-ed25519" => lengths == [32],
-        "sk-ssh-ed25519@openssh.com" => matches!(lengths[..], [32, _]),
-        "ssh-rsa" => lengths.len() == 2,
-        "ssh-dss" => lengths.len() == 4,
-        _ if name.starts_with("ecdsa-") => lengths.len() == 2,
-        _ if name.starts_with("sk-ecdsa-") => lengths.len() == 3,
-        _ => is_type_name(name) && !lengths.is_empty(),
-    };
-    is_complete.then_some(name)
-}
-
-/// Skips the fields that follow a certificate's type, as OpenSSH's PROTOCOL.certkeys lists them.
-fn after_certificate<'b>(name: &str, mut blob: &'b [u8]) -> Option<&'b [u8]> {
-    let key_strings = match name {
-        _ if name.starts_with("ssh-ed25519") => 1,
-        _ if name.starts_with("sk-ecdsa-") => 3,
-        _ if name.starts_with("ssh-dss") => 4,
-        _ if is_type_name(name) => 2,
-        _ => return None,
-    };
-    // The serial number with the kind, and the period of validity, have no length before them.
-    for (strings, fixed_bytes) in [(1 + key_strings, 12_usize), (2, 16), (5, 0)] {
-        for _ in 0..strings {
-            take_string(&mut blob)?;
-        }
-        blob = blob.get(fixed_bytes..)?;
-    }
-    Some(blob)
-}
-
-fn take_string<'b>(blob: &mut &'b [u8]) -> Option<&'b [u8]> {
+/// The type of a complete key or certificate, which is the first string of its wire format (RFC 4253, section 6.6).
+fn key_type(blob: &[u8]) -> Option<&str> {
+    ssh_key::PublicKey::from_bytes(blob).ok()?;
     let (length, rest) = blob.split_first_chunk()?;
-    let (string, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    *blob = rest;
-    Some(string)
+    let name = str::from_utf8(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()?;
+    is_type_name(name).then_some(name)
 }
 
 #[cfg(test)]
@@ -273,6 +233,7 @@ mod tests {
             modulus in vec(any::<u8>(), 128..520),
             cut: prop::sample::Index,
         ) {
+            let modulus = [&[1], &modulus[..]].concat();
             let fields: [&[u8]; 3] = [b"ssh-rsa", &[1, 0, 1], &modulus];
             let fields = fields.map(|field| [&(field.len() as u32).to_be_bytes(), field].concat());
             let encoded = STANDARD.encode(fields.concat());

@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+pub use encoding_rs::Encoding;
+
 /// The limit for configuration files, PEM files and secrets. A bundle of all public CAs takes a quarter of it.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
@@ -61,31 +63,18 @@ fn read_bytes(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// # Errors
 /// If the encoding is invalid or the text contains NUL, as binary files and UTF-16 without a mark do.
 pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
-    let (text, is_complete) = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => utf8(rest),
-    };
-    match text.find('\0') {
-        None if is_complete => Ok(text),
-        nul => Err(DecodeError {
-            line: text[..nul.unwrap_or(text.len())].split('\n').count(),
+    decode_as(encoding_rs::UTF_8, bytes)
+}
+
+/// Like [`decode`], for a file that declares its encoding. A byte order mark takes precedence.
+pub fn decode_as(encoding: &'static Encoding, bytes: &[u8]) -> Result<String, DecodeError> {
+    let (text, _, is_malformed) = encoding.decode(bytes);
+    match text.find(|it: char| it == '\0' || (is_malformed && it == char::REPLACEMENT_CHARACTER)) {
+        None => Ok(text.into_owned()),
+        Some(at) => Err(DecodeError {
+            line: text[..at].split('\n').count(),
         }),
     }
-}
-
-/// The valid prefix, and whether that is everything.
-fn utf8(bytes: &[u8]) -> (String, bool) {
-    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    (valid.to_owned(), valid.len() == bytes.len())
-}
-
-/// The valid prefix, and whether that is everything.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-    let is_complete = text.encode_utf16().count() * 2 == bytes.len();
-    (text, is_complete)
 }
 
 #[cfg(test)]

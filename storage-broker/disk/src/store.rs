@@ -257,7 +257,7 @@ impl Store {
     /// server. This is therefore done only once, when an administrator adds the volume and sees the result.
     pub async fn pin(&self, volume: &VolumeRef) -> Result<VolumeRef, VolumeError> {
         Ok(VolumeRef {
-            url: self.open(volume).pinned_url().await?.into(),
+            url: self.open(volume).pinned_url().await?,
             ..volume.clone()
         })
     }

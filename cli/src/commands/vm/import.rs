@@ -70,29 +70,16 @@ fn decode(bytes: &[u8]) -> Result<String, ImportError> {
     let padding = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
     let bytes = &bytes[..bytes.len() - if is_utf16 { 0 } else { padding }];
-    if let Some(decoded) = encoding::decode_declared(bytes) {
-        return decoded;
-    }
-    crate::text_file::decode(bytes).map_err(|error| ImportError::Malformed(error.to_string()))
-}
-
-/// Decodes like [`decode`], but takes other text for Windows-1252.
-fn decode_or_guess(bytes: &[u8]) -> Result<String, ImportError> {
-    match decode(bytes) {
-        Err(ImportError::Malformed(_)) if !bytes.contains(&0) => Ok(encoding::windows_1252(bytes)),
-        decoded => decoded,
-    }
+    encoding::decode(bytes)
 }
 
 impl System {
     fn parse(self, bytes: &[u8]) -> Result<SourceVm, ImportError> {
         match self {
             System::Libvirt => libvirt::parse(&decode(bytes)?),
-            // Proxmox VE reads bytes, so a comment may be in any encoding.
-            System::Proxmox => proxmox::parse(&decode_or_guess(bytes)?),
+            System::Proxmox => proxmox::parse(&decode(bytes)?),
             System::Ova => ovf::parse(&decode(bytes)?),
-            // VMware on Windows writes its code page, and old versions do not declare it.
-            System::Vmx => vmx::parse(&decode_or_guess(bytes)?),
+            System::Vmx => vmx::parse(&decode(bytes)?),
             System::Hyperv => hyperv::parse(&decode(bytes)?),
         }
     }

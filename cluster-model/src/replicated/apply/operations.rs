@@ -95,6 +95,7 @@ impl ClusterState {
                     .clone();
                 self.set_schedule(entry, name, Some(spec), followed)?;
             }
+            OperationCommand::SetTimeZone { zone } => self.set_time_zone(zone),
             OperationCommand::RunSchedule { name, vm } => self.run_schedule(entry, name, *vm)?,
             OperationCommand::RunVerification { name, vm } => {
                 self.run_verification(entry, name, *vm)?;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::SnapshotId;
 use crate::ids::{DiskId, Name, NodeId, OperationId, Token, VmId, VolumeId};
-use crate::replicated::state::operations::SnapshotScheduleSpec;
 use crate::replicated::state::operations::{BackedUpDisk, Ending, Failure, ScheduleSpec, Task};
+use crate::replicated::state::operations::{SnapshotScheduleSpec, TimeZone};
 use crate::replicated::state::{Account, ClusterState};
 use crate::replicated::trust::Sha256;
 
@@ -31,6 +31,8 @@ pub enum OperationCommand {
     },
     /// A user changes a backup schedule, which keeps waiting for its absent VMs.
     UpdateSchedule { name: Name, spec: ScheduleSpec },
+    /// The leader replaces the offsets of every backup schedule in this zone.
+    SetTimeZone { zone: TimeZone },
     /// The leader starts a scheduled backup. A refusal is recorded in the schedule.
     RunSchedule { name: Name, vm: VmId },
     /// The leader starts a scheduled verification of a VM's backups.
@@ -187,6 +189,7 @@ impl OperationCommand {
             OperationCommand::SetSnapshotSchedule { name, .. }
             | OperationCommand::RunSnapshotSchedule { name, .. }
             | OperationCommand::ExpireSnapshot { name, .. } => format!("snapshot-schedule/{name}"),
+            OperationCommand::SetTimeZone { zone } => format!("time-zone/{}", zone.name),
             OperationCommand::BeginFill { vm } => format!("vm/{}", state.vm_label(*vm)),
             OperationCommand::Cancel { id }
             | OperationCommand::Prepare { id }

@@ -25,6 +25,7 @@ levels! {
         Cancel { id } = OPERATIONS,
         SetSchedule { name, spec } = OPERATIONS,
         UpdateSchedule { name, spec } = BACKUP_COVERAGE,
+        SetTimeZone { zone } = SAFE_DEFAULTS,
         RunSchedule { name, vm } = OPERATIONS,
         SetSnapshotSchedule { name, spec } = TEMPLATES,
         RunSnapshotSchedule { name, vm } = TEMPLATES,

@@ -9,7 +9,7 @@ pub(super) enum ImportError {
     #[error("{0}")]
     Malformed(String),
     #[error(
-        "cannot decode the file as {0}, its declared encoding; check that iconv is installed, or convert the file to UTF-8 and declare that"
+        "cannot decode the file as {0}, its declared encoding; convert the file to UTF-8 and declare that"
     )]
     Encoding(String),
     #[error(

@@ -189,6 +189,8 @@ fn a_declared_encoding_is_used() {
         (&b"<?xml version='1.0' encoding='ISO-8859-1'?>\xfc"[..], "ü"),
         (b".encoding = \"windows-1252\"\n\x80\x9f", "€Ÿ"),
         (b".encoding = \"Shift_JIS\"\n\x95\x5c\\", "表\\"),
+        (b".encoding = \"windows-949-2000\"\n\xc7\xd1", "한"),
+        (b"<?xml version='1.0' encoding='utf-16'?>\xc3\xbc", "ü"),
     ] {
         assert!(decode(bytes).unwrap().ends_with(end), "{end}");
     }

@@ -10,7 +10,7 @@ use crate::replicated::apply::Entry;
 use crate::replicated::event::{Object, Severity};
 use crate::replicated::rejection::Rejection;
 use crate::replicated::state::operations::{
-    Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task,
+    Operation, Retention, Schedule, ScheduleRun, ScheduleSpec, Task, TimeZone,
 };
 use crate::replicated::state::{ClusterState, VmUuid};
 use crate::replicated::trust::TAGS_MAX;
@@ -76,6 +76,13 @@ impl ClusterState {
             None,
         );
         Ok(())
+    }
+
+    pub(super) fn set_time_zone(&mut self, zone: &TimeZone) {
+        let schedules = self.operations.schedules.values_mut();
+        for schedule in schedules.filter(|it| zone_name(&it.spec) == Some(zone.name.as_str())) {
+            Arc::make_mut(schedule).spec.options.time_zone = Some(zone.clone());
+        }
     }
 
     fn check_schedule(

@@ -233,7 +233,7 @@ fn network_boot_needs_its_interface_in_the_first_place() {
 #[test]
 fn lines_are_read_as_proxmox_reads_them() {
     let text =
-        b"#B\xfcro\ndescription: a%0Ab\nmemory: 64\n memory: 1\n;memory: 2\nMemory: 3\nmemory:\n\
+        b"#Office\ndescription: a%0Ab\nmemory: 64\n memory: 1\n;memory: 2\nMemory: 3\nmemory:\n\
         bios: \"ovmf\"\ncdrom: local:iso/a.iso\n#qmdump#map:scsi0:drive-scsi0:local:raw:\n";
     let source = Source::new("proxmox", text);
     source.reports(

@@ -70,13 +70,8 @@ fn snapshots_encryption_and_arm_are_refused() {
 }
 
 #[test]
-fn a_windows_code_page_is_read() {
-    assert_eq!(
-        Source::new("vmx", b"displayName = \"B\xfcro\"\r\nmemsize = 64\r\n")
-            .vm("")
-            .name,
-        "b-ro"
-    );
+fn a_code_page_that_is_not_declared_is_refused() {
+    Source::new("vmx", b"memsize = 64\r\ndisplayName = \"B\xfcro\"\r\n").refuses("", "line 2");
 }
 
 #[test]

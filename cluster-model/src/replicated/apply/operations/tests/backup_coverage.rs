@@ -1,6 +1,6 @@
 use super::*;
 use crate::operations::coverage::{schedule_warnings, vms_without_backup};
-use crate::operations::{RestoreOptions, TrashAction};
+use crate::operations::{RestoreOptions, TimeZone, TrashAction, time_zones};
 
 fn new_scene() -> Scene {
     let mut scene = Scene::new(FenceClass::GidToken);
@@ -160,6 +160,32 @@ fn a_limited_schedule_runs_one_backup_at_a_time() {
         assert_eq!(open.len(), 1);
         scene.complete(open[0]);
     }
+}
+
+#[test]
+fn a_schedule_follows_a_change_of_its_time_zone() {
+    const HOUR_MS: u64 = 3_600_000;
+    let zone = |hours: i64| TimeZone {
+        name: "America/Vancouver".into(),
+        offsets: vec![(0, hours * HOUR_MS as i64)],
+    };
+    let mut scene = new_scene();
+    let mut spec = nightly(scene.world.volume());
+    spec.options.time_zone = Some(zone(-8));
+    spec.vms.insert(scene.vm);
+    define(&mut scene, &spec);
+    let is_due = |scene: &Scene| {
+        let schedule = &scene.world.state.operations.schedules[&name("nightly")];
+        schedule.is_due(scene.vm, 100 * DAY_MS + 7 * HOUR_MS + 1)
+    };
+    assert!(!is_due(&scene));
+    assert_eq!(time_zones::updates(&scene.world.state, |_| None), []);
+    let updates = |scene: &Scene| time_zones::updates(&scene.world.state, |_| Some(zone(-7)));
+    for command in updates(&scene) {
+        scene.world.done(command);
+    }
+    assert!(is_due(&scene));
+    assert_eq!(updates(&scene), []);
 }
 
 #[test]
