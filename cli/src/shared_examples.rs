@@ -9,7 +9,7 @@ use crate::commands::vm::{parse_bytes, parse_mib};
 use crate::{span, user_data};
 
 fn check(kind: &str, verdict: impl Fn(&str) -> Value) {
-    let table = include_str!("../../proto/user-text/tests/examples.json");
+    let table = include_str!("../../support/user-text/tests/examples.json");
     let table: BTreeMap<String, Vec<(String, Value)>> = serde_json::from_str(table).unwrap();
     for (text, expected) in &table[kind] {
         assert_eq!(verdict(text), *expected, "{kind}: {text:?}");

@@ -58,7 +58,7 @@ impl FullLun {
         *self.hook.locked() = Some(Arc::new(hook));
     }
 
-    /// Follows the format in `storage-broker/lun/src/lib.rs`.
+    /// Follows the format in `storage/lun/src/lib.rs`.
     fn compute(&self, page: &mut [u8], offset: u64) {
         page.copy_from_slice(&[0; PAGE_BYTES]);
         match (offset / SEGMENT_BYTES).checked_sub(1) {

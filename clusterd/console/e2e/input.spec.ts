@@ -14,7 +14,7 @@ import {
   parseTimeout,
 } from "../src/lib/parse.ts";
 
-const table = new URL("../../../proto/user-text/tests/examples.json", import.meta.url);
+const table = new URL("../../../support/user-text/tests/examples.json", import.meta.url);
 const examples = JSON.parse(readFileSync(table, "utf8")) as Record<string, [string, number | null][]>;
 
 const parsers = {

@@ -13,7 +13,7 @@ mod error;
 mod plugin;
 // Sizes and durations have the same spellings as in clusterctl. The rest of that crate would double the build time.
 #[allow(dead_code)]
-#[path = "../../../proto/user-text/src/quantity.rs"]
+#[path = "../../../support/user-text/src/quantity.rs"]
 mod quantity;
 mod resources;
 mod schema;

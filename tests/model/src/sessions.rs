@@ -11,7 +11,7 @@
 //! | Module | What it models |
 //! |---|---|
 //! | `broker` | `storage-broker/src/sessions/slot.rs`, and a server that keeps the contract of `session-store` |
-//! | `monitor` | `storage-broker/disk/src/disk/brokered/` |
+//! | `monitor` | `storage/disk/src/disk/brokered/` |
 //! | `steps` | The log, the faults, and the conditions of each step |
 //!
 //! The disk has one block, and each of the guest's writes stores a higher number in it. Every step can wait for any length

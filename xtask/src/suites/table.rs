@@ -12,9 +12,9 @@ pub const QUICK: Suite = Suite {
         "*",
         "!clusterd/raft/src::disk::power_failures",
         "!clusterd/tests",
-        "!storage-broker/lun/tests/layout::files::requests_match_a_model_on_block_devices",
-        "!storage-broker/rbd/tests",
-        "!storage-broker/smb/tests",
+        "!storage/lun/tests/layout::files::requests_match_a_model_on_block_devices",
+        "!storage/rbd/tests",
+        "!storage/smb/tests",
         "!storage-broker/tests",
         "!tests/src::wire::tests::capture_stays_in_its_namespace",
         "!tests/tests",
@@ -173,7 +173,9 @@ const PRODUCT: &[&str] = &[
     "migration-core",
     "monitor-core",
     "proto",
+    "storage",
     "storage-broker",
+    "support",
     "tests/guests",
     "tests/servers",
     "tests/src",
@@ -241,7 +243,7 @@ pub const SUITES: &[Suite] = &[
             "oracle",
         ],
         task_tests: &["cluster-model/src::scheduling::tests::oracle", "tests/sim/tests"],
-        covers: &[&["cluster-model", "clusterd/raft", "storage-broker/lun", "storage-broker/lun-server", "tests/model", "tests/sim"]],
+        covers: &[&["cluster-model", "clusterd/raft", "storage/lun", "storage/lun-server", "tests/model", "tests/sim"]],
         ..required("simulation", "new simulation seeds, the crash matrix, all mutants, the planners' oracle, and power losses under the Raft log")
     },
     Suite {
@@ -307,8 +309,8 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         tests: &[
-            "storage-broker/rbd/tests",
-            "storage-broker/smb/tests",
+            "storage/rbd/tests",
+            "storage/smb/tests",
             "storage-broker/tests",
             "!storage-broker/tests/broker::conformance::luns::dev_reserved",
             "!storage-broker/tests/broker::conformance::luns::lun_lio",
@@ -348,7 +350,7 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         tasks: &["web browser", "web api", "terraform"],
-        covers: &[&["Cargo.lock", "cluster-model", "clusterd", "deploy", "proto", "tests/api"]],
+        covers: &[&["Cargo.lock", "cluster-model", "clusterd", "deploy", "proto", "support", "tests/api"]],
         ..required("web", "the console in Chromium; REST, gRPC, monitoring, Ansible and Terraform with stock clients")
     },
     Suite {

@@ -1,4 +1,4 @@
-// Parses what users type into forms. Quantities follow clusterctl: see proto/user-text/tests/examples.json.
+// Parses what users type into forms. Quantities follow clusterctl: see support/user-text/tests/examples.json.
 
 const SECONDS = { s: 1, m: 60, h: 3600, d: 86_400 };
 const MIB = 1 << 20;

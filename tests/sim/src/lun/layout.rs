@@ -1,7 +1,7 @@
 //! The contents of the LUN, and the meaning of a write to it.
 //!
 //! The labels and records are stored as the server writes them, and data is dropped. The invariants use a decoder of
-//! their own, which follows the format in `storage-broker/lun/src/lib.rs`.
+//! their own, which follows the format in `storage/lun/src/lib.rs`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

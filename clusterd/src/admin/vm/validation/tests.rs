@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn examples(kind: &str) -> Vec<(String, Value)> {
-    let table = include_str!("../../../../../proto/user-text/tests/examples.json");
+    let table = include_str!("../../../../../support/user-text/tests/examples.json");
     let mut table: BTreeMap<String, _> = serde_json::from_str(table).unwrap();
     table.remove(kind).unwrap()
 }

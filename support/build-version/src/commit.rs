@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// `git archive` writes the commit into this file.
-const ARCHIVE_STAMP: &str = "proto/build-version/commit.txt";
+const ARCHIVE_STAMP: &str = "support/build-version/commit.txt";
 
 pub(crate) struct Commit {
     pub hash: String,
