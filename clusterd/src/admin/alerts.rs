@@ -15,7 +15,7 @@ pub const NO_QUORUM: &str = "no-quorum";
 pub(crate) const VM_INTERRUPTED: &str = "vm-interrupted";
 
 /// Every kind of alert.
-pub const KINDS: [&str; 53] = [
+pub const KINDS: [&str; 54] = [
     NO_QUORUM,
     "backup-prune-failed",
     "backup-same-volume",
