@@ -229,21 +229,6 @@ impl Client {
             }
         }
     }
-
-    /// Refuses to continue on a node whose release would ignore the scheduler's request fields.
-    pub(crate) async fn require_scheduler(&mut self) -> Result<(), CliError> {
-        // An empty simulation is invalid, so a node that knows the call refuses it without planning.
-        match self
-            .api
-            .ha_simulate(proto::admin::HaSimulateRequest::default())
-            .await
-        {
-            Err(status) if status.code() == tonic::Code::Unimplemented => Err(CliError::local(
-                "this node's release does not support the request; see: clusterctl cluster upgrade status",
-            )),
-            _ => Ok(()),
-        }
-    }
 }
 
 /// Whether the node has caught up and reaches a quorum. Other refusals are left to the real call.

@@ -1,7 +1,6 @@
 //! `clusterctl`, the command line of Baton.
 //!
-//! Results go to stdout, and messages and progress to stderr. The workflows for clusters below format level 3 are in
-//! `compat`.
+//! Results go to stdout, and messages and progress to stderr.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -42,7 +41,6 @@ mod action;
 mod backup_directory;
 pub mod client;
 pub mod commands;
-mod compat;
 pub mod contexts;
 pub mod demo;
 #[doc(hidden)]

@@ -11,15 +11,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use proto::admin::operation_report_request::Report;
 use proto::admin::{
     OperationCancelRequest, OperationFailed, OperationReportRequest, OperationView,
-    OperationWatchRequest, UpgradeStatusRequest,
+    OperationWatchRequest,
 };
 
 pub(crate) use self::upload::{send_disks, upload};
 use crate::client::{CliError, Connection};
 use crate::{Context, output};
-
-/// The format level that introduced operations.
-const LEVEL: u32 = 3;
 
 /// After this long without an update, the watch reconnects: its node may have been cut off.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -31,19 +28,6 @@ const HEARTBEATS: u32 = 10;
 
 /// The time that a failing command spends ending its operation. Otherwise, the cluster ends it later.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Whether the cluster runs operations. Until an upgrade is finalized, it does not.
-pub(crate) async fn are_available(connection: &mut Connection) -> Result<bool, CliError> {
-    has_level(connection, LEVEL).await
-}
-
-pub(crate) async fn has_level(connection: &mut Connection, level: u32) -> Result<bool, CliError> {
-    let status = connection
-        .api
-        .upgrade_status(UpgradeStatusRequest {})
-        .await?;
-    Ok(status.into_inner().level >= level)
-}
 
 /// Identifies local data, so that the same command on the same host finds its operation again.
 pub(crate) fn client_key(identity: &impl Hash) -> String {

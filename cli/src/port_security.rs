@@ -1,10 +1,7 @@
 //! Edits and formats the port security of networks and NICs. The server validates it.
 
-use cluster_model::replicated::level::PORT_SECURITY;
 use cluster_model::replicated::state::PortGuard;
-use proto::admin::{PortSecurity, UpgradeStatusRequest};
-
-use crate::client::{CliError, Connection};
+use proto::admin::PortSecurity;
 
 /// The names of the lists, as options of a NIC and of `network update`.
 pub(crate) const LISTS: [&str; 3] = ["guards", "addresses", "rules"];
@@ -41,24 +38,4 @@ pub(crate) fn lists(
 pub(crate) fn describe(security: Option<&PortSecurity>) -> String {
     let parts = lists(security).map(|(name, items)| format!(", {name} {}", items.join("; ")));
     parts.collect::<Vec<_>>().concat()
-}
-
-/// Refuses port security that an older node would silently drop.
-pub(crate) async fn require_level(
-    connection: &mut Connection,
-    security: Option<&PortSecurity>,
-) -> Result<(), CliError> {
-    if security.is_none_or(|it| *it == PortSecurity::default()) {
-        return Ok(());
-    }
-    let status = connection
-        .api
-        .upgrade_status(UpgradeStatusRequest {})
-        .await?;
-    if status.into_inner().level < PORT_SECURITY {
-        return Err(CliError::Local(format!(
-            "port security needs format level {PORT_SECURITY}; see: clusterctl explain E-LEVEL"
-        )));
-    }
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Uploads a disk to a volume, from a local file or from a VM's snapshot.
+//! Uploads a disk to a volume, from a local file.
 //!
 //! ```text
 //!  download ─► checksum ─► decompress, unzip ─► disk_image::Layout ─► convert (in a sandbox) ─► disk_source ─► node
@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 pub use disk_image::ImageFormat;
 use proto::admin::{
     ImageBegins, ImageDeleteRequest, ImageKind, ImagePart, ImageProgress, ImageView,
-    VmBackupRequest,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -58,7 +57,7 @@ impl Destination {
         }
     }
 
-    fn header(&self, c: &Context, size_bytes: u64, from: Option<VmBackupRequest>) -> ImagePart {
+    fn header(&self, c: &Context, size_bytes: u64) -> ImagePart {
         ImagePart {
             begins: Some(ImageBegins {
                 change: c.change_of(&self.name),
@@ -67,7 +66,7 @@ impl Destination {
                 volume: self.volume.clone(),
                 size_bytes,
                 as_disk: self.as_disk,
-                from,
+                from: None,
             }),
             ..ImagePart::default()
         }
@@ -92,7 +91,7 @@ async fn source(
 ) -> Result<ImageView, CliError> {
     let size_bytes = source.size_bytes();
     let (send, parts) = mpsc::channel(4);
-    let _ = send.send(to.header(c, size_bytes, None)).await;
+    let _ = send.send(to.header(c, size_bytes)).await;
     let part = |chunk: proto::admin::DiskChunk| ImagePart {
         offset: chunk.offset,
         data: chunk.data.into(),
@@ -105,22 +104,6 @@ async fn source(
     );
     // If the file cannot be read, the node sees only an interrupted upload.
     read.and(put)
-}
-
-/// Copies a disk from a VM's snapshot. The data does not pass through this process.
-pub async fn snapshot(
-    c: &Context,
-    connection: &mut Connection,
-    to: &Destination,
-    size_bytes: u64,
-    from: VmBackupRequest,
-) -> Result<ImageView, CliError> {
-    let (send, parts) = mpsc::channel(1);
-    let _ = send.send(to.header(c, size_bytes, Some(from))).await;
-    // Keep the stream open, because closing it cancels the copy.
-    let put = put(connection, to, size_bytes, parts).await;
-    drop(send);
-    put
 }
 
 async fn put(
@@ -158,19 +141,6 @@ pub async fn follow(
     };
     bar.finish_and_clear();
     outcome
-}
-
-/// Uploads each file to its volume as a disk for `vm`. If one fails, all are deleted.
-pub async fn disks(
-    c: &Context,
-    connection: &mut Connection,
-    vm: &str,
-    from: impl Iterator<Item = (PathBuf, String)>,
-) -> Result<Vec<ImageView>, CliError> {
-    let open = |(path, volume): (PathBuf, String)| {
-        Ok((DiskSource::File(LocalImage::open(&path)?.into()), volume))
-    };
-    sources(c, connection, vm, from.map(open)).await
 }
 
 /// Uploads each source to its volume as a disk for `vm`. If one fails, all are deleted.

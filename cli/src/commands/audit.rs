@@ -59,9 +59,6 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         kind: args.kind.unwrap_or_default(),
         page: String::new(),
     };
-    let has_new_filter = [&request.person, &request.token, &request.kind]
-        .iter()
-        .any(|filter| !filter.is_empty());
     let mut connection = c.connect().await?;
     let mut records: Vec<AuditView> = Vec::new();
     while request.limit > 0 {
@@ -74,13 +71,6 @@ pub async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
             break;
         }
         request.page = reply.next_page;
-    }
-    // An older node ignores these filters, and sets no kind.
-    if has_new_filter && records.iter().any(|record| record.kind.is_empty()) {
-        return Err(CliError::Local(
-            "this node's release cannot filter by person, token or kind; upgrade it, or use --actor"
-                .into(),
-        ));
     }
     match c.output {
         Format::Json => output::json(&records)?,

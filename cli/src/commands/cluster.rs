@@ -17,12 +17,12 @@ use clap::Subcommand;
 use cluster_model::replicated::settings::{RETIRED_SETTINGS, Setting};
 use proto::admin::{
     ClusterStatusReply, ClusterStatusRequest, NodeState, NodeView, Settings, SettingsGetRequest,
-    SettingsSetRequest, TrashListRequest,
+    SettingsSetRequest,
 };
 use serde_json::Value;
 
 use crate::Context;
-use crate::client::{CliError, Connection, exit};
+use crate::client::{CliError, exit};
 use crate::output::{self, Format};
 
 /// Subcommands of `cluster`.
@@ -89,23 +89,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
         Command::Set { settings, prune } => {
             let (settings, names) = parse_settings(&settings).map_err(CliError::local)?;
             let mut connection = c.connect().await?;
-            if names
-                .iter()
-                .any(|name| name.starts_with("cpu_baseline") || name == "allow_emulation")
-            {
-                super::cpu::require_level(&mut connection).await?;
-            }
-            if settings
-                .trash_retention_s
-                .is_some_and(|seconds| seconds > 0)
-            {
-                // An older node would ignore the setting. It refuses this call instead.
-                connection
-                    .api
-                    .trash_list(TrashListRequest::default())
-                    .await?;
-            }
-            require_known(&mut connection, &names).await?;
             let reply = connection
                 .api
                 .settings_set(SettingsSetRequest {
@@ -125,29 +108,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
-/// Refuses settings that an older node would silently ignore.
-async fn require_known(connection: &mut Connection, names: &[String]) -> Result<(), CliError> {
-    const RECENT: [&str; 7] = [
-        "memory_overcommit_percent",
-        "isolation_response",
-        "isolation_delay_s",
-        "cluster_networks",
-        "cluster_fallbacks",
-        "uplink_wait_s",
-        "trusted_proxies",
-    ];
-    let recent = || names.iter().filter(|name| RECENT.contains(&name.as_str()));
-    if recent().next().is_none() {
-        return Ok(());
-    }
-    let reply = connection.api.settings_get(SettingsGetRequest {}).await?;
-    let known = serde_json::json!(reply.into_inner().settings);
-    match recent().find(|name| known[name.as_str()].is_null()) {
-        None => Ok(()),
-        Some(name) => Err(CliError::local(AssignmentError::OlderNode(name.clone()))),
-    }
-}
-
 /// An invalid argument of `cluster set`.
 #[derive(Debug, thiserror::Error)]
 enum AssignmentError {
@@ -159,10 +119,6 @@ enum AssignmentError {
     RetiredSetting(&'static Setting),
     #[error("there is no setting `{name}`; did you mean {similar}?")]
     MistypedSetting { name: String, similar: &'static str },
-    #[error(
-        "this node's release has no setting `{0}`; upgrade all nodes, then run: clusterctl cluster upgrade finalize"
-    )]
-    OlderNode(String),
     #[error("invalid value `{value}` for {name}: {problem}")]
     Value {
         name: String,

@@ -3,13 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use proto::admin::{CpuGroupView, CpuHostView, CpuReportRequest, UpgradeStatusRequest};
+use proto::admin::{CpuGroupView, CpuHostView, CpuReportRequest};
 
-use crate::client::{CliError, Connection};
+use crate::client::CliError;
 use crate::{Context, output, text_file};
 
-/// The format level that introduced CPU flags and baselines.
-const LEVEL: u32 = 4;
 /// The server's limit for a host description, in UTF-16.
 const FILE_BYTES_MAX: u64 = 128 << 10;
 
@@ -42,7 +40,6 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
         without_nodes: args.without.clone(),
     };
     let mut connection = c.connect().await?;
-    require_level(&mut connection).await?;
     let reply = connection.api.cpu_report(request).await;
     let reply = reply
         .map_err(|status| name_files(status.into(), &args.with))?
@@ -75,21 +72,6 @@ fn name_files(mut error: CliError, files: &[PathBuf]) -> CliError {
         }
     }
     error
-}
-
-/// Refuses an older cluster, whose nodes would ignore the CPU options.
-pub(super) async fn require_level(connection: &mut Connection) -> Result<(), CliError> {
-    let status = connection
-        .api
-        .upgrade_status(UpgradeStatusRequest {})
-        .await?;
-    if status.into_inner().level >= LEVEL {
-        Ok(())
-    } else {
-        Err(CliError::Local(format!(
-            "CPU baselines and options need format level {LEVEL}; see: clusterctl explain E-LEVEL"
-        )))
-    }
 }
 
 fn describe(group: &CpuGroupView, args: &Args) -> String {

@@ -179,7 +179,6 @@ async fn save(
             port_security::set(edited, list, &given.join(","));
         }
     }
-    port_security::require_level(connection, security.as_ref()).await?;
     let network = Network {
         name: args.name.clone(),
         security: security.or(before.security),

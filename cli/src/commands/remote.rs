@@ -220,7 +220,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
 }
 
 async fn removal_question(connection: &mut Connection, name: &str) -> String {
-    // An earlier release has no replicas, and refuses the request.
+    // The question is asked even if the replicas cannot be listed.
     let listed = connection
         .replicas
         .replica_list(ReplicaListRequest::default())

@@ -201,9 +201,6 @@ async fn list(connection: &mut Connection) -> Result<Vec<Rule>, CliError> {
 }
 
 async fn save(c: &Context, connection: &mut Connection, rule: Rule) -> Result<ExitCode, CliError> {
-    if rule.soft || rule.by_domain || !rule.tags.is_empty() || !rule.labels.is_empty() {
-        connection.require_scheduler().await?;
-    }
     let name = rule.name.clone();
     // The cluster accepts such a rule while it covers no VM.
     let has_no_node = rule.nodes.is_empty()

@@ -325,14 +325,10 @@ pub(crate) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
         }
         Command::Uid => {
             let reply = connection.api.volume_list(VolumeListRequest {}).await?;
-            match (reply.into_inner().owner_uid, c.output) {
-                (0, _) => {
-                    return Err(CliError::Local(
-                        "this node's release does not report the uid; upgrade the node".into(),
-                    ));
-                }
-                (uid, Format::Json) => output::json(&serde_json::json!({ "uid": uid }))?,
-                (uid, Format::Table) => output::text(uid.to_string())?,
+            let uid = reply.into_inner().owner_uid;
+            match c.output {
+                Format::Json => output::json(&serde_json::json!({ "uid": uid }))?,
+                Format::Table => output::text(uid.to_string())?,
             }
         }
         Command::Files { name, unused } => {

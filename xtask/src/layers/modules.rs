@@ -1,8 +1,7 @@
 //! Checks the order of modules within a crate.
 //!
 //! Each `lib.rs` lists its modules in a `| Module |` table, lowest layer first. Production code may import only from
-//! earlier rows. Any other module can order its submodules with such a table. The `compat` of `cli` is not
-//! listed, because commands and its workflows call each other.
+//! earlier rows. Any other module can order its submodules with such a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -56,14 +55,13 @@ fn listed(source: &str) -> Vec<String> {
         .collect()
 }
 
-/// Reads the `mod NAME;` declarations, except for tests and `compat`.
+/// Reads the `mod NAME;` declarations, except for tests.
 fn declared(code: &str) -> BTreeSet<&str> {
     let previous_lines = std::iter::once("").chain(code.lines());
     code.lines()
         .zip(previous_lines)
         .filter(|(_, previous)| *previous != "#[cfg(test)]")
         .filter_map(|(line, _)| Some(line.strip_suffix(';')?.split_once("mod ")?.1))
-        .filter(|name| *name != "compat")
         .collect()
 }
 

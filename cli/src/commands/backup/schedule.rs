@@ -10,12 +10,12 @@ use proto::admin::{
     ScheduleView,
 };
 
-use self::definition::{SetArgs, needed_level};
+use self::definition::SetArgs;
 use self::times::interval;
 use super::progress;
 use crate::client::{self, CliError, Connection};
 use crate::output::{self, Format};
-use crate::{Context, operations, update};
+use crate::{Context, update};
 
 /// `backup schedule`.
 #[derive(Debug, clap::Subcommand)]
@@ -67,14 +67,6 @@ pub(super) async fn run(c: &Context, command: Command) -> Result<ExitCode, CliEr
             request.spec = Some(args.over(old.and_then(|it| it.spec))?);
             (request.prune, request.name) = (args.prune, args.name);
         }
-    }
-    // An older server would ignore the field.
-    if let Some((what, level)) = needed_level(&request)
-        && !operations::has_level(&mut connection, level).await?
-    {
-        return Err(CliError::Local(format!(
-            "{what} needs format level {level}; see: clusterctl cluster upgrade status"
-        )));
     }
     let name = request.name.clone();
     let done = connection

@@ -81,10 +81,7 @@ async fn list(
         trashed: true,
         ..VmBackupListRequest::default()
     };
-    let mut backups = list_pages(connection, request).await?;
-    // An older server has no trash, and lists the other backups.
-    backups.retain(|backup| backup.trashed.is_some());
-    Ok(backups)
+    list_pages(connection, request).await
 }
 
 fn print(c: &Context, backups: &[VmBackupView]) -> Result<ExitCode, CliError> {

@@ -14,19 +14,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use proto::admin::{
-    Firmware, NodeListRequest, NodeView, UpgradeStatusRequest, VolumeListRequest, VolumeView,
-};
+use proto::admin::{Firmware, NodeListRequest, NodeView, VolumeListRequest, VolumeView};
 
-use self::report::{Finding, Report};
+use self::report::Report;
 use crate::client::{self, CliError, Connection};
 use crate::commands::vm::parse_mib;
 use crate::upload::{DiskSource, LocalImage};
 use crate::value_error::ValueError;
 use crate::{Context, output, span};
-
-/// The format level that introduced test VMs, and fence tests that record nothing.
-const LEVEL: u32 = 4;
 
 /// The time limit of each step, unless `--timeout` is given.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -97,23 +92,10 @@ pub(crate) async fn run(c: &Context, args: Args) -> Result<ExitCode, CliError> {
     }
     let mut connection = c.connect().await?;
     let plan = Plan::new(c, &mut connection, args).await?;
-    let status = connection
-        .api
-        .upgrade_status(UpgradeStatusRequest {})
-        .await?;
-    let level = status.into_inner().level;
     let mut report = Report::default();
     infrastructure::check_nodes(&plan, &mut connection, &mut report).await;
-    if level >= LEVEL {
-        infrastructure::check_volumes(&plan, &mut connection, &mut report).await?;
-        tour::run(&plan, &mut connection, &mut report).await?;
-    } else {
-        let detail = format!(
-            "the fence tests and the test VM need format level {LEVEL}, and the cluster is at level {level}"
-        );
-        let fix = "upgrade all nodes, then run: clusterctl cluster upgrade finalize";
-        report.add("cluster", Finding::skipped("level", detail, fix));
-    }
+    infrastructure::check_volumes(&plan, &mut connection, &mut report).await?;
+    tour::run(&plan, &mut connection, &mut report).await?;
     c.show(&report, report.text())?;
     Ok(report.exit_code().into())
 }

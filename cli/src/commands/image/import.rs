@@ -10,7 +10,6 @@ use proto::admin::{ImageImportRequest, ImageKind, ImageListRequest, ImageView};
 
 use crate::client::{self, CliError, Connection};
 use crate::commands::volume;
-use crate::compat::import::upload_image;
 use crate::upload::{self, Checksum, DiskSource, Download, ImageFormat, ImageUrl, LocalImage};
 use crate::{Context, operations};
 
@@ -215,9 +214,6 @@ async fn store(
     }
     let mut connection = c.connect().await?;
     let volume = volume_or_default(&mut connection, volume).await?;
-    if !operations::are_available(&mut connection).await? {
-        return upload_image(c, &mut connection, name, volume, kind, local).await;
-    }
     let disks = [DiskSource::File(local.into())];
     let data_bytes = DiskSource::data_bytes(&disks, &mut connection, &volume).await?;
     let request = ImageImportRequest {

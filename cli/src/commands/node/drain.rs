@@ -256,9 +256,6 @@ pub(super) async fn preview(
     connection: &mut Connection,
     request: &NodeDrainRequest,
 ) -> Result<DrainPlan, CliError> {
-    if request.deadline_s > 0 || !request.other_nodes.is_empty() {
-        connection.require_scheduler().await?;
-    }
     Ok(connection
         .api
         .node_drain(request.clone())

@@ -65,7 +65,6 @@ struct Maintained {
 
 pub(super) async fn run(c: &Context, args: MaintainArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
-    connection.require_scheduler().await?;
     let mut nodes = list(&mut connection).await?;
     let is_selection_confirmed = client::unconfirmed_since().is_none();
     nodes.sort_by_key(|node| node.leader);

@@ -129,7 +129,6 @@ async fn plan(
     }: Document,
     is_single: bool,
 ) -> Result<Plan, CliError> {
-    super::devices::require_level_4_options(connection, &spec).await?;
     let clearing = |mut change: Option<proto::admin::Change>| {
         change.as_mut()?.clear.clone_from(&mentioned);
         change

@@ -2,13 +2,11 @@
 
 use std::process::ExitCode;
 
-use proto::admin::{ImageView, OperationView, VmCloneRequest, VmState, VmView};
+use proto::admin::{OperationView, VmCloneRequest, VmCreateRequest, VmState, VmView};
 
-use super::disk_uploads::create_around;
 use super::outcome::await_and_print;
 use super::{create, find};
 use crate::client::{CliError, Connection};
-use crate::compat::clone::copy_disks;
 use crate::{Context, operations};
 
 /// `vm clone`.
@@ -47,14 +45,10 @@ pub struct CloneArgs {
 pub async fn run(c: &Context, args: CloneArgs) -> Result<ExitCode, CliError> {
     super::checks::require_name(&args.name, "give one for the clone")?;
     let mut connection = c.connect().await?;
-    let has_disks = !find(&mut connection, &args.vm).await?.disks.is_empty();
+    let original = find(&mut connection, &args.vm).await?;
     let cloud_init = args.cloud_init.for_clone()?;
-    if has_disks && (cloud_init.is_some() || args.no_tags || !args.tag.is_empty()) {
-        let option = "a clone with other tags or cloud-init data";
-        super::snapshot::require_templates(&mut connection, option).await?;
-    }
-    if !has_disks || !operations::are_available(&mut connection).await? {
-        return clone_in_steps(c, connection, args, cloud_init).await;
+    if original.disks.is_empty() {
+        return clone_definition(c, connection, original, args, cloud_init).await;
     }
     let request = VmCloneRequest {
         change: c.change(),
@@ -100,82 +94,29 @@ pub(super) async fn show_created(
     c.print(&super::disks::await_files(c, connection, vm).await?, words)
 }
 
-/// Clones a VM without disks, or on a cluster below format level 3.
-async fn clone_in_steps(
+/// Clones a VM without disks, which needs no operation.
+async fn clone_definition(
     c: &Context,
     mut connection: Connection,
+    original: VmView,
     args: CloneArgs,
     cloud_init: Option<proto::admin::CloudInit>,
 ) -> Result<ExitCode, CliError> {
-    let vm = find(&mut connection, &args.vm).await?;
-    let mut spec = vm.spec.clone().unwrap_or_default();
+    let mut spec = original.spec.unwrap_or_default();
     create::reset_identity(&mut spec);
     if args.no_tags || !args.tag.is_empty() {
-        spec.tags.clone_from(&args.tag);
+        spec.tags = args.tag;
     }
     if let Some(cloud_init) = cloud_init {
         proto::cloud_init::replace_in_copy(&mut spec, cloud_init).map_err(CliError::local)?;
     }
-    if find(&mut connection, &args.name).await.is_ok() {
-        return Err(CliError::Local(format!(
-            "a VM named {} already exists",
-            args.name
-        )));
-    }
-    let has_cloud_init =
-        super::devices::qemu_config(&mut spec).is_ok_and(|pc| pc.cloud_init.is_some());
-    if !(vm.disks.is_empty() || has_cloud_init || args.connect || args.no_start) {
-        require_no_nics(&vm)?;
-    }
-    let disks = if vm.disks.is_empty() {
-        Vec::new()
-    } else {
-        copy_disks(c, &mut connection, &vm, &args.name, args.volume.as_deref()).await?
-    };
-    attach_disks(&mut spec, &disks);
     super::devices::keep_revision(&mut spec);
-    create_with_disks(
-        c,
-        &mut connection,
-        (&args.name, spec, !args.no_start),
-        &disks,
-    )
-    .await
-}
-
-/// Refuses to start a copy beside its original on a cluster below format level 3, which cannot disconnect a NIC.
-pub(super) fn require_no_nics(original: &VmView) -> Result<(), CliError> {
-    if original.spec.as_ref().is_none_or(|it| it.nics.is_empty()) {
-        return Ok(());
-    }
-    Err(CliError::Local(format!(
-        "cannot disconnect a copy of {} before the cluster's upgrade is finalized; add --no-start, or --connect",
-        original.name
-    )))
-}
-
-/// Points the specification's disks at the uploaded files.
-pub(crate) fn attach_disks(spec: &mut proto::admin::VmSpec, disks: &[ImageView]) {
-    // These are copies of the test guest's own disks.
-    if let Some(proto::admin::vm_spec::Boot::SelfCheck(guest)) = &mut spec.boot {
-        guest.overwrite_disks |= !disks.is_empty();
-    }
-    for (disk, brought) in spec.disks.iter_mut().zip(disks) {
-        disk.volume.clone_from(&brought.volume);
-        disk.path.clone_from(&brought.path);
-        disk.size_bytes = brought.size_bytes;
-        disk.image.clear();
-        disk.existing = true;
-    }
-}
-
-/// Like [`create_around`], and prints the VM.
-pub(crate) async fn create_with_disks(
-    c: &Context,
-    connection: &mut Connection,
-    (name, spec, start): (&str, proto::admin::VmSpec, bool),
-    disks: &[ImageView],
-) -> Result<ExitCode, CliError> {
-    create_around(c, connection, (name, spec, start), disks).await?;
-    show_created(c, connection, name, start).await
+    let request = VmCreateRequest {
+        change: c.change(),
+        name: args.name.clone(),
+        spec: Some(spec),
+        start: !args.no_start,
+    };
+    connection.api.vm_create(request).await?;
+    show_created(c, &mut connection, &args.name, !args.no_start).await
 }

@@ -425,13 +425,6 @@ pub(super) async fn run(c: &Context, args: &CreateArgs) -> Result<ExitCode, CliE
     }
     let has_image = file.is_some() || spec.disks.first().is_some_and(|it| !it.image.is_empty());
     let access_warning = super::ssh::access_warning(&args.name, &spec, has_image, args.no_nic);
-    if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-        super::checks::require_network_api(&mut connection).await?;
-    }
-    devices::require_device_options(&mut connection, &spec).await?;
-    if spec.scheduling.is_some() {
-        connection.require_scheduler().await?;
-    }
     let guest = super::show::guest_kind(&spec);
     let created = format!("✔ created {} with {guest}", args.name);
     // Only a separate start can name a node.

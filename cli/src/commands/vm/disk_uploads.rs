@@ -1,13 +1,10 @@
 //! Creates a VM whose disks are copies of local files. The data goes straight into the VM's own disks, and is no image.
 
-use proto::admin::{Change, DiskSpec, ImageView, VmCreateRequest, VmImportRequest, VmSpec};
+use proto::admin::{Change, DiskSpec, VmCreateRequest, VmImportRequest, VmSpec};
 
 use crate::client::{self, CliError, Connection};
 use crate::upload::{self, DiskSource, LocalImage};
 use crate::{Context, operations};
-
-/// The format level that introduced the operation.
-const LEVEL: u32 = 4;
 
 /// The cluster ends the operation after this long without a report.
 const CLIENT_TIMEOUT_S: u32 = 60;
@@ -34,7 +31,7 @@ impl NewVm<'_> {
         // The operation creates every disk itself, so it cannot attach anything.
         let is_new = |disk: &DiskSpec| !disk.existing && disk.image.is_empty();
         let attaches = self.has_device || !self.spec.disks.iter().all(is_new);
-        if self.files.is_empty() || attaches || !operations::has_level(connection, LEVEL).await? {
+        if self.files.is_empty() || attaches {
             return self.create_in_steps(c, connection).await;
         }
         let volume = self.spec.disks[self.files[0].0].volume.clone();
@@ -83,37 +80,16 @@ impl NewVm<'_> {
             (disk.path, disk.size_bytes, disk.existing) =
                 (file.path.clone(), file.size_bytes, true);
         }
-        let vm = (self.name, self.spec, self.start);
-        create_around(c, connection, vm, &uploaded).await
-    }
-}
-
-/// Creates a VM from uploaded disks, and deletes them if the cluster refuses the VM.
-pub(super) async fn create_around(
-    c: &Context,
-    connection: &mut Connection,
-    (name, spec, start): (&str, VmSpec, bool),
-    disks: &[ImageView],
-) -> Result<(), CliError> {
-    let supported = async {
-        if spec.nics.iter().any(|nic| nic.vlan.is_some()) {
-            super::checks::require_network_api(connection).await?;
+        let request = VmCreateRequest {
+            change: c.change(),
+            name: self.name.to_owned(),
+            spec: Some(self.spec),
+            start: self.start,
+        };
+        if let Err(status) = connection.api.vm_create(request).await {
+            upload::delete_disks(c, connection, &uploaded).await;
+            return Err(status.into());
         }
-        super::devices::require_device_options(connection, &spec).await
-    };
-    if let Err(error) = supported.await {
-        upload::delete_disks(c, connection, disks).await;
-        return Err(error);
+        Ok(())
     }
-    let request = VmCreateRequest {
-        change: c.change(),
-        name: name.to_owned(),
-        spec: Some(spec),
-        start,
-    };
-    if let Err(status) = connection.api.vm_create(request).await {
-        upload::delete_disks(c, connection, disks).await;
-        return Err(status.into());
-    }
-    Ok(())
 }

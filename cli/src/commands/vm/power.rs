@@ -5,9 +5,7 @@ use std::process::ExitCode;
 use proto::admin::{VmShutdownRequest, VmState, VmView, VmWishRequest, Wish};
 
 use super::query::{find, wait_for, watch};
-use super::stop::shut_down;
 use crate::client::{CliError, Connection};
-use crate::compat::shutdown;
 use crate::{Context, operations};
 
 /// Requests a power action and waits for it. `force` powers off a guest that does not shut down in time.
@@ -23,10 +21,7 @@ pub(super) async fn run(
         return c.print(&before, format!("✔ {name} is stopped"));
     }
     if action == Wish::Shutdown {
-        if operations::are_available(&mut connection).await? {
-            return shut_down_on_server(c, &mut connection, name, force).await;
-        }
-        shutdown::check_options(c, force)?;
+        return shut_down(c, &mut connection, name, force).await;
     }
     let request = VmWishRequest {
         change: c.change(),
@@ -45,16 +40,15 @@ pub(super) async fn run(
             await_power_action(c, &mut connection, name).await?,
             "is paused; to continue: clusterctl vm resume",
         ),
-        Wish::Resume | Wish::Unknown => {
+        Wish::Resume | Wish::Shutdown | Wish::Unknown => {
             (await_power_action(c, &mut connection, name).await?, "runs")
         }
         Wish::Reset => (
             await_power_action(c, &mut connection, name).await?,
             "was reset",
         ),
-        Wish::Shutdown => shutdown::wait(c, &mut connection, name, &before, force).await?,
         Wish::Reboot => {
-            shut_down(c, &mut connection, &before, action).await?;
+            await_end(c, &mut connection, &before).await?;
             (
                 wait_for(&mut connection, name, VmState::Running, c.timeout).await?,
                 "was shut down and restarted",
@@ -67,8 +61,27 @@ pub(super) async fn run(
     c.print(&vm, format!("✔ {name} {words}"))
 }
 
+/// Waits until the guest that ran `before` is gone.
+async fn await_end(
+    c: &Context,
+    connection: &mut Connection,
+    before: &VmView,
+) -> Result<VmView, CliError> {
+    let name = &before.name;
+    eprintln!("asked the guest of {name} to shut down");
+    let is_gone = |vm: &VmView| vm.node.is_empty() || vm.started > before.started;
+    let vm = watch(connection, name, c.timeout, is_gone).await?;
+    if is_gone(&vm) {
+        return Ok(vm);
+    }
+    Err(CliError::timed_out(format!(
+        "the guest of {name} has not shut down within {} s, and keeps running; see its screen: clusterctl vm screenshot {name}, or power it off: clusterctl vm stop {name} --force",
+        c.timeout.as_secs()
+    )))
+}
+
 /// The cluster enforces the timeout, so it holds even if this process ends.
-async fn shut_down_on_server(
+async fn shut_down(
     c: &Context,
     connection: &mut Connection,
     name: &str,

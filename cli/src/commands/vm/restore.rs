@@ -10,7 +10,6 @@ use vm_backup::{BackupError, BackupKey, DiskBackup, Manifest, Repository};
 use super::clone;
 use crate::client::{CliError, Connection};
 use crate::commands::volume::trash;
-use crate::compat::restore::restore_in_steps;
 use crate::upload::{DiskSource, LocalImage};
 use crate::{Context, backup_directory, operations, output};
 
@@ -91,15 +90,6 @@ pub async fn run(c: &Context, args: RestoreArgs) -> Result<ExitCode, CliError> {
     let mut connection = c.connect().await?;
     if !confirm(c, &args, &manifest.vm)? {
         return Ok(ExitCode::FAILURE);
-    }
-    if !args.in_place && !operations::are_available(&mut connection).await? {
-        if request.start
-            && !request.connect
-            && let Ok(original) = super::find(&mut connection, &manifest.vm).await
-        {
-            clone::require_no_nics(&original)?;
-        }
-        return restore_in_steps(c, &mut connection, request, manifest, disks).await;
     }
     request.manifest_json = serde_json::to_string(&manifest)?;
     request.backup = manifest.name;

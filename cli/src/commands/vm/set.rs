@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use proto::admin::vm_spec::Boot;
 use proto::admin::{Bus, HotGuest, OnEnd, OnIsolation, Transport, VmChange, VmSetRequest, VmSpec};
 
-use super::checks::require_network_api;
 use super::create::{hot_guest, on_end, on_isolation, transport};
 use super::device_options::{DeviceEdit, is_link_down};
 use super::devices::{self, Disk, Nic, Profile, QemuArgs, qemu_config};
@@ -224,7 +223,6 @@ impl SetArgs {
         spec.tags.retain(|tag| !self.remove_tag.contains(tag));
         spec.tags.extend(self.add_tag.iter().cloned());
         if self.scheduling.are_given() {
-            connection.require_scheduler().await?;
             self.scheduling.apply(spec);
         }
         self.notes.apply(spec)?;
@@ -343,7 +341,6 @@ pub(super) async fn rename(
         ..VmSetRequest::default()
     };
     let mut connection = c.connect().await?;
-    require_network_api(&mut connection).await?;
     c.print(
         &connection.api.vm_set(request).await?.into_inner().vm,
         words,
@@ -361,12 +358,8 @@ pub(super) async fn run(c: &Context, name: String, args: &SetArgs) -> Result<Exi
         &mut spec,
     )
     .await?;
-    devices::require_device_options(&mut connection, &spec).await?;
     // Omit an unchanged specification, so that a retry of the command sends an identical request.
     let spec = (spec != changes::desired_spec(&before)).then_some(spec);
-    if args.dry_run || spec.is_some() {
-        require_network_api(&mut connection).await?;
-    }
     let request = VmSetRequest {
         change: c.replacement(),
         name: name.clone(),

@@ -107,9 +107,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             memory,
             description,
         } => {
-            if description.is_some() {
-                require_templates(&mut connection, "--description").await?;
-            }
             let kind = VmSnapshotRequest {
                 description: description.unwrap_or_default(),
                 ..VmSnapshotRequest::default()
@@ -134,7 +131,7 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
             let mut snapshots =
                 match send_action(c, &mut connection, &vm, SnapshotAction::Measure, "").await {
                     Ok(measured) => measured.snapshots,
-                    // Viewers may not measure, and older servers cannot. Any other error repeats here.
+                    // Viewers may not measure. Any other error repeats here.
                     Err(_) => find(&mut connection, &vm).await?.snapshots,
                 };
             match c.output {
@@ -229,21 +226,6 @@ pub async fn run(c: &Context, command: Command) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses an option that a node of an older release would ignore.
-pub(super) async fn require_templates(
-    connection: &mut Connection,
-    option: &str,
-) -> Result<(), CliError> {
-    let level = cluster_model::replicated::level::TEMPLATES;
-    if crate::operations::has_level(connection, level).await? {
-        Ok(())
-    } else {
-        Err(CliError::Local(format!(
-            "{option} needs format level {level}; see: clusterctl cluster upgrade status"
-        )))
-    }
-}
-
 /// Returns a suffix that states whether the guest's file systems were frozen.
 pub(super) fn consistency(quiesced: Option<bool>) -> &'static str {
     match quiesced {
@@ -311,7 +293,7 @@ async fn confirm(
     output::confirm(c.yes, question)
 }
 
-pub(crate) async fn send_action(
+async fn send_action(
     c: &Context,
     connection: &mut Connection,
     vm: &str,
@@ -327,35 +309,6 @@ pub(crate) async fn send_action(
     };
     let reply = connection.api.vm_snapshot(request).await?.into_inner();
     Ok(reply.vm.unwrap_or_default())
-}
-
-/// Takes a snapshot, and waits until it is taken.
-pub async fn take(
-    c: &Context,
-    connection: &mut Connection,
-    vm: &str,
-    name: &str,
-    changes_only: bool,
-) -> Result<SnapshotView, CliError> {
-    let kind = VmSnapshotRequest {
-        changes_only,
-        ..VmSnapshotRequest::default()
-    };
-    take_as(c, connection, vm, name, kind).await
-}
-
-/// Takes a snapshot that the cluster may delete if this process dies before it has.
-pub(crate) async fn take_temporary(
-    c: &Context,
-    connection: &mut Connection,
-    vm: &str,
-    name: &str,
-) -> Result<SnapshotView, CliError> {
-    let kind = VmSnapshotRequest {
-        temporary: true,
-        ..VmSnapshotRequest::default()
-    };
-    take_as(c, connection, vm, name, kind).await
 }
 
 async fn take_as(

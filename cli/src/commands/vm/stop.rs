@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use proto::admin::{VmState, VmStopRequest, VmView, Wish};
+use proto::admin::{VmState, VmStopRequest, VmView};
 
 use super::outcome::await_and_print;
-use super::query::{wait_for, watch};
+use super::query::wait_for;
 use crate::Context;
 use crate::client::{CliError, Connection};
 
@@ -64,28 +64,4 @@ pub(crate) async fn power_off(
     };
     connection.api.vm_stop(request).await?;
     wait_for(connection, name, VmState::Stopped, POWER_OFF_TIMEOUT).await
-}
-
-/// Waits until the guest that ran `before` is gone.
-pub(crate) async fn shut_down(
-    c: &Context,
-    connection: &mut Connection,
-    before: &VmView,
-    action: Wish,
-) -> Result<VmView, CliError> {
-    let name = &before.name;
-    eprintln!("asked the guest of {name} to shut down");
-    let is_gone = |vm: &VmView| match action {
-        // Require the stopped state, because a VM that crashes meanwhile is restarted.
-        Wish::Shutdown => vm.state() == VmState::Stopped,
-        _ => vm.node.is_empty() || vm.started > before.started,
-    };
-    let vm = watch(connection, name, c.timeout, is_gone).await?;
-    if is_gone(&vm) {
-        return Ok(vm);
-    }
-    Err(CliError::timed_out(format!(
-        "the guest of {name} has not shut down within {} s, and keeps running; see its screen: clusterctl vm screenshot {name}, or power it off: clusterctl vm stop {name} --force",
-        c.timeout.as_secs()
-    )))
 }

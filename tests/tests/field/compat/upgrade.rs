@@ -71,12 +71,6 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
     if old_level < 4 {
         let refused = cluster.ctl_at("n2", &new_hardware).await?;
         ensure!(refused.refuses_with(&["E-LEVEL"]), "{refused:?}");
-        // The old node would accept this schedule, and never verify anything.
-        let verified =
-            "backup schedule set daily --vm pc --to-volume vol-a --keep-last 1 --verify-every 7d";
-        let verified: Vec<&str> = verified.split(' ').collect();
-        let refused = cluster.ctl_at("n1", &verified).await?;
-        ensure!(refused.refuses_with(&["format level 4"]), "{refused:?}");
     }
     migrate(&cluster, "n2", &new).await?;
     // The old version reads everything that the new one wrote, and adopts its monitors.
@@ -85,10 +79,6 @@ async fn a_rolling_upgrade_keeps_guests_running() -> anyhow::Result<()> {
 
     for node in NODES {
         install(&mut cluster, node, &new).await?;
-    }
-    if old_level < 4 {
-        let validated = cluster.ctl(&["cluster", "validate"]).await?;
-        ensure!(validated.out.contains("skipped: level"), "{validated:?}");
     }
     if old_level < 5 {
         cluster.refuses("node cordon n1", "E-LEVEL").await?;

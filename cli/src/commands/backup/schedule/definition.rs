@@ -1,6 +1,6 @@
 //! Applies the options of `backup schedule set` and `update` to a schedule's definition.
 
-use proto::admin::{ScheduleSetRequest, ScheduleSpec};
+use proto::admin::ScheduleSpec;
 
 use super::times::{TimeArgs, interval_s};
 use crate::client::CliError;
@@ -109,19 +109,4 @@ impl Options {
             ..old
         })
     }
-}
-
-/// The part of a request that needs the highest format level, and that level.
-pub(super) fn needed_level(request: &ScheduleSetRequest) -> Option<(&'static str, u32)> {
-    let spec = request.spec.as_ref()?;
-    let parts = [
-        (request.keep_absent_vms, "keeping a deleted VM", 5),
-        (spec.all_vms, "--all-vms", 5),
-        (!spec.excluded_disks.is_empty(), "--exclude-disk", 5),
-        (!spec.time_zone.is_empty(), "--time-zone", 5),
-        (spec.bandwidth_max_bytes_s > 0, "--bandwidth", 5),
-        (spec.compress, "--compress", 5),
-        (spec.verify_every_s > 0, "--verify-every", 4),
-    ];
-    parts.into_iter().find(|it| it.0).map(|it| (it.1, it.2))
 }

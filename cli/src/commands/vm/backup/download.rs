@@ -22,7 +22,7 @@ const QUEUED_MAX: usize = 8;
 
 pub(super) struct Download<'a> {
     pub(super) request: VmBackupRequest,
-    pub(super) operation: Option<&'a OperationView>,
+    pub(super) operation: &'a OperationView,
     /// The size of the disks before this one.
     pub(super) before_bytes: u64,
 }
@@ -36,7 +36,7 @@ impl Download<'_> {
     ) -> Result<DiskBackup, CliError> {
         let (send, extents) = mpsc::channel(QUEUED_MAX);
         let write = async { Ok::<_, CliError>(repository.write_disk(plan, extents).await?) };
-        let read = self.read(connection, send, plan.size_bytes);
+        let read = self.read(connection, send);
         // The writer comes first, so that its error is the one reported.
         let (written, ()) = tokio::try_join!(biased; write, read)?;
         Ok(written)
@@ -46,14 +46,8 @@ impl Download<'_> {
         mut self,
         connection: &mut Connection,
         to: mpsc::Sender<Extent>,
-        size_bytes: u64,
     ) -> Result<(), CliError> {
-        let bar =
-            operations::progress_bar(&self.operation.cloned().unwrap_or_else(|| OperationView {
-                description: format!("back up disk {}", self.request.disk),
-                total_bytes: self.before_bytes + size_bytes,
-                ..OperationView::default()
-            }));
+        let bar = operations::progress_bar(self.operation);
         let mut progressed = Instant::now();
         loop {
             let from = self.request.offset;
@@ -103,13 +97,10 @@ impl Download<'_> {
             }
             let done_bytes = self.before_bytes + self.request.offset;
             bar.set_position(done_bytes);
-            if let Some(operation) = self
-                .operation
-                .filter(|_| reported.elapsed() >= REPORT_EVERY)
-            {
+            if reported.elapsed() >= REPORT_EVERY {
                 reported = Instant::now();
                 let request = OperationReportRequest {
-                    id: operation.id.clone(),
+                    id: self.operation.id.clone(),
                     report: Some(Report::DoneBytes(done_bytes)),
                 };
                 // Not awaited: the reply shares a connection with the data, and the next report replaces a lost one.

@@ -10,17 +10,17 @@ use crate::commands::vm::find;
 use crate::{operations, output};
 
 /// A backup whose snapshots exist.
-pub(crate) struct Job<'a> {
+pub(super) struct Job<'a> {
     pub repository: &'a Repository,
     pub name: &'a str,
     pub full: bool,
     pub transfer: &'a ClientTransfer,
-    pub operation: Option<&'a OperationView>,
+    pub operation: &'a OperationView,
 }
 
 impl Job<'_> {
     /// Returns the manifest, and the change tracker that the backup replaces.
-    pub(crate) async fn write(
+    pub(super) async fn write(
         &self,
         connection: &mut Connection,
     ) -> Result<(Manifest, Option<String>), CliError> {
@@ -57,7 +57,7 @@ impl Job<'_> {
         let manifest = Manifest {
             version: Manifest::VERSION,
             name: self.name.to_owned(),
-            vm: self.operation.map_or(&vm.name, |it| &it.vm).clone(),
+            vm: self.operation.vm.clone(),
             origin: None,
             taken_at: output::utc(snapshot.at_ms),
             quiesced: snapshot.quiesced,
@@ -116,17 +116,15 @@ impl Job<'_> {
     ) -> Result<DiskBackup, CliError> {
         let disk = download.request.disk;
         let written = download.write(connection, self.repository, plan).await?;
-        if let Some(operation) = self.operation {
-            let backed_up = BackedUpDisk {
-                disk,
-                file: written.layer.file.clone(),
-                file_bytes: written.layer.file_bytes.unwrap_or_default(),
-                copied_bytes: written.copied_bytes,
-                checksum: written.layer.checksum.clone().unwrap_or_default(),
-                based_on: written.based_on.clone(),
-            };
-            operations::report(connection, operation, Report::BackedUp(backed_up)).await?;
-        }
+        let backed_up = BackedUpDisk {
+            disk,
+            file: written.layer.file.clone(),
+            file_bytes: written.layer.file_bytes.unwrap_or_default(),
+            copied_bytes: written.copied_bytes,
+            checksum: written.layer.checksum.clone().unwrap_or_default(),
+            based_on: written.based_on.clone(),
+        };
+        operations::report(connection, self.operation, Report::BackedUp(backed_up)).await?;
         Ok(written)
     }
 }

@@ -12,7 +12,6 @@ use super::job::Job;
 use crate::backup_directory::{self, Lock};
 use crate::client::{CliError, Connection};
 use crate::commands::vm::find;
-use crate::compat::backup::back_up_in_steps;
 use crate::{Context, operations};
 
 pub(super) async fn back_up(
@@ -35,9 +34,6 @@ pub(super) async fn back_up(
         .transpose()?;
     let _lock = Lock::take(directory, &vm.name)?;
     let repository = backup_directory::open(directory).with_key(key);
-    if !operations::are_available(connection).await? {
-        return back_up_in_steps(c, connection, (&repository, args.full), &vm).await;
-    }
     // The lock proves that an open operation with this key has lost its client.
     let request = VmBackupCreateRequest {
         change: c.change(),
@@ -69,7 +65,7 @@ pub(super) async fn back_up(
             name: &operation.backup,
             full: args.full,
             transfer,
-            operation: Some(&operation),
+            operation: &operation,
         };
         let (manifest, replaces) = job.write(connection).await?;
         let finished = BackupFinished {

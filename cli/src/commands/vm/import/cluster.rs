@@ -16,13 +16,8 @@ use super::tuning::Tuning;
 use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::vm::{devices, find, list};
-use crate::compat::import::drop_level_3_settings;
-use crate::operations;
 
-/// The format level that introduced every [`Tuning`].
-const TUNING_LEVEL: u32 = 4;
-
-/// The names of the cluster's networks; none if the cluster is too old to have any, or the caller may not list them.
+/// The names of the cluster's networks; none if the caller may not list them.
 pub(super) async fn networks(connection: &mut Connection) -> Result<Vec<String>, CliError> {
     match connection
         .api
@@ -35,9 +30,7 @@ pub(super) async fn networks(connection: &mut Connection) -> Result<Vec<String>,
             .into_iter()
             .map(|it| it.name)
             .collect()),
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(Vec::new())
-        }
+        Err(status) if status.code() == Code::PermissionDenied => Ok(Vec::new()),
         Err(status) => Err(status.into()),
     }
 }
@@ -61,9 +54,6 @@ pub(super) async fn validate(
             vm.name
         )));
     }
-    if !operations::are_available(connection).await? {
-        drop_level_3_settings(vm)?;
-    }
     if vm.uuid.is_some() {
         let has_it = |other: &VmView| other.spec.as_ref().is_some_and(|it| it.uuid == vm.uuid);
         if let Some(other) = list(connection, "").await?.into_iter().find(has_it) {
@@ -86,14 +76,15 @@ pub(super) async fn validate(
     if verdict.is_err() && refused.len() < all.len() {
         // Add the settings to the plain VM one by one, to find those that the cluster refuses.
         let mut omitted: BTreeSet<Tuning> = all.iter().map(|(tuning, _)| *tuning).collect();
-        verdict = Ok(dry_run(c, connection, &vm.without_tunings(omitted.clone()), target).await?);
+        dry_run(c, connection, &vm.without_tunings(omitted.clone()), target).await?;
+        verdict = Ok(());
         for (tuning, _) in &all {
             if refused.contains_key(tuning) {
                 continue;
             }
             omitted.remove(tuning);
             match dry_run(c, connection, &vm.without_tunings(omitted.clone()), target).await {
-                Ok(_) => {}
+                Ok(()) => {}
                 // A trunk needs its bridge like any other NIC.
                 Err(CliError::Refused { code, message })
                     if !matches!(&*code, "E-NOQUORUM" | "E-BRIDGE") =>
@@ -111,12 +102,7 @@ pub(super) async fn validate(
         let line = refused.get(&tuning).map(|why| format!("{text}, {why}"));
         vm.dropped.extend(line);
     }
-    if !verdict? {
-        vm.unchecked.push(
-            "whether the cluster accepts the VM: this node's release cannot tell in advance".into(),
-        );
-    }
-    Ok(())
+    verdict
 }
 
 /// Returns the settings that a dry run may accept although they would not work, each with its reason.
@@ -124,12 +110,6 @@ async fn unavailable_tunings(
     connection: &mut Connection,
     vm: &SourceVm,
 ) -> Result<BTreeMap<Tuning, String>, CliError> {
-    let all = vm.tunings();
-    // An older release ignores the fields that it does not know.
-    if !all.is_empty() && !operations::has_level(connection, TUNING_LEVEL).await? {
-        let why = format!("which needs format level {TUNING_LEVEL}");
-        return Ok(all.iter().map(|(it, _)| (*it, why.clone())).collect());
-    }
     let Some(page_mib) = vm.compute.huge_page_mib else {
         return Ok(BTreeMap::new());
     };
@@ -149,13 +129,13 @@ async fn unavailable_tunings(
     ))
 }
 
-/// Asks whether the cluster would create the VM. Returns `false` if the node's release has no dry runs.
+/// Asks whether the cluster would create the VM.
 async fn dry_run(
     c: &Context,
     connection: &mut Connection,
     vm: &SourceVm,
     (volume, start): (&str, bool),
-) -> Result<bool, CliError> {
+) -> Result<(), CliError> {
     let mut vm = vm.clone();
     if vm.disks.is_empty() {
         // A VM needs a boot device, and its CD is not in the cluster yet.
@@ -170,8 +150,7 @@ async fn dry_run(
         ..VmApplyRequest::default()
     };
     match connection.operations.vm_apply(request).await {
-        Ok(_) => Ok(true),
-        Err(status) if status.code() == Code::Unimplemented => Ok(false),
+        Ok(_) => Ok(()),
         Err(status) => Err(match CliError::from(status) {
             CliError::Refused { code, message } if code == "E-BRIDGE" => CliError::Refused {
                 code,

@@ -11,7 +11,7 @@ use crate::output;
 /// The highest weight of cgroup v2, and of a VM.
 pub(super) const CPU_WEIGHT_MAX: u32 = 10_000;
 
-/// A setting of format level 4. The numbers are positions among the VM's NICs or disks.
+/// A setting that an import can do without. The numbers are positions among the VM's NICs or disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tuning {
     /// The whole NIC, which without its VLANs would be in a network where it never was.

@@ -7,12 +7,12 @@ use proto::admin::{
     SnapshotScheduleView,
 };
 
+use crate::Context;
 use crate::client::{CliError, Connection};
 use crate::commands::backup::schedule::retention_rules;
 use crate::commands::backup::schedule::times::{TimeArgs, interval};
 use crate::output::{self, Format};
 use crate::update::{list_or, not_found};
-use crate::{Context, operations};
 
 /// `vm snapshot schedule`.
 #[derive(Debug, clap::Subcommand)]
@@ -126,12 +126,6 @@ pub(super) async fn run(
             (args.name, Some(spec))
         }
     };
-    // An older server would ignore the field.
-    if keep_absent_vms && !operations::has_level(connection, 5).await? {
-        return Err(CliError::local(
-            "keeping a deleted VM needs format level 5; see: clusterctl cluster upgrade status",
-        ));
-    }
     let request = SnapshotScheduleSetRequest {
         create_only: false,
         prune,

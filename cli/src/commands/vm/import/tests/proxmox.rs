@@ -202,7 +202,7 @@ fn limits_and_compute_options_reach_the_specification() {
 }
 
 #[test]
-fn a_vm_can_do_without_every_setting_of_level_4() {
+fn a_vm_can_do_without_every_tuning() {
     let vm = Source::new("proxmox", TUNED).vm("");
     let plain = vm.without_tunings(vm.tunings().into_iter().map(|(tuning, _)| tuning));
     assert!(plain.tunings().is_empty());
