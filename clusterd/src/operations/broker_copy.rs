@@ -1,6 +1,4 @@
 //! The copies that the storage broker performs itself, while this daemon records their checkpoints.
-//!
-//! Each function returns `None`, and has then copied nothing, if the broker cannot perform the copy.
 
 use std::pin::pin;
 
@@ -15,15 +13,10 @@ use crate::host::volume_files::copies::{BrokerCopy, CopyEvent, ImagePart};
 const QUEUED_MAX: usize = 4;
 
 /// Passes an uploaded image to the broker, which computes its checksum while it writes.
-pub(super) async fn fill_image(
-    target: &Target<'_>,
-    upload: &mut Source,
-) -> Result<Option<()>, Fault> {
+pub(super) async fn fill_image(target: &Target<'_>, mut upload: Source) -> Result<(), Fault> {
     let (send, parts) = mpsc::channel(QUEUED_MAX);
     let started = target.volume.fill_image(&target.file, target.uid, parts);
-    let Some(copy) = started.await? else {
-        return Ok(None);
-    };
+    let copy = started.await?;
     // If the broker stops receiving, its report has the reason.
     let feed = async move {
         let mut position = 0;
@@ -44,13 +37,15 @@ pub(super) async fn fill_image(
     };
     let mut followed = pin!(follow(target, copy));
     tokio::select! {
-        followed = &mut followed => followed.map(Some),
+        followed = &mut followed => followed,
         // After an interruption, the broker still reports a checkpoint.
-        fed = feed => fed.and(followed.await).map(Some),
+        fed = feed => fed.and(followed.await),
     }
 }
 
 /// Has the broker restore a disk, if this node reaches the backup and that is not encrypted: the broker gets no keys.
+///
+/// Otherwise it returns `None`, and has copied nothing.
 pub(super) async fn restore(target: &Target<'_>) -> Result<Option<()>, Fault> {
     let (member, operation) = (&target.attempt.member, &target.attempt.operation);
     let me = member.me.node;
@@ -82,9 +77,7 @@ pub(super) async fn restore(target: &Target<'_>) -> Result<Option<()>, Fault> {
     let directory = repository::directory_of(vm);
     let (volume, location) = (&target.volume, (&files, directory.as_str()));
     let started = volume.restore_disk(&target.file, writer, location, disk);
-    let Some(copy) = started.await? else {
-        return Ok(None);
-    };
+    let copy = started.await?;
     let (broker, followed) = (&member.host.broker, follow(target, copy));
     broker
         .renewing(&member.lease, writer, followed)

@@ -17,18 +17,14 @@ const CHECKPOINT_BYTES: u64 = 1 << 30;
 const QUEUED_MAX: usize = 4;
 
 /// Writes a client's upload into the file with that index, and marks the file complete.
-pub(crate) async fn fill(attempt: &Attempt, index: usize, mut upload: Source) -> Result<(), Fault> {
+pub(crate) async fn fill(attempt: &Attempt, index: usize, upload: Source) -> Result<(), Fault> {
     let target = Target::open(attempt, index).await?;
     let is_image = matches!(
         attempt.operation.task,
         Task::ImportImage { .. } | Task::CreateImage { .. }
     );
-    if is_image
-        && broker_copy::fill_image(&target, &mut upload)
-            .await?
-            .is_some()
-    {
-        return Ok(());
+    if is_image {
+        return broker_copy::fill_image(&target, upload).await;
     }
     write(&target, upload).await
 }

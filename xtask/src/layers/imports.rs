@@ -144,7 +144,7 @@ fn defining_module(
     let further = path
         .get(depth)
         .and_then(|name| exports.get(&module)?.get(name))
-        .filter(|_| follow > 0 && module != ["compat"]);
+        .filter(|_| follow > 0);
     match further {
         Some(further) => defining_module(further, modules, exports, follow - 1),
         None => module,

@@ -100,7 +100,7 @@ impl Broker {
         self.ensure().await?;
         let what = "check a disk for writes by other programs";
         let reply = self.call(what, CALL_TIMEOUT, |mut client| async move {
-            none_if_unimplemented(client.check_trackers(request).await)
+            client.check_trackers(request).await
         });
         Ok(reply.await?.stale)
     }
@@ -124,28 +124,4 @@ fn check(state: &ClusterState, vm: &Vm, idle: Token) -> Option<wire::CheckTracke
         idle_token: idle.0,
         ..Default::default()
     })
-}
-
-type Checked = Result<tonic::Response<wire::CheckTrackersReply>, tonic::Status>;
-
-/// A broker that has outlived an upgrade must not prevent a start.
-fn none_if_unimplemented(reply: Checked) -> Checked {
-    match reply {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            Ok(tonic::Response::new(wire::CheckTrackersReply::default()))
-        }
-        reply => reply,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_older_broker_may_skip_the_check() {
-        let older = none_if_unimplemented(Err(tonic::Status::unimplemented("")));
-        assert!(older.unwrap().into_inner().stale.is_empty());
-        assert!(none_if_unimplemented(Err(tonic::Status::unavailable(""))).is_err());
-    }
 }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 use vm_backup::DiskBackup;
 
 use super::{VolumeFiles, to_error};
@@ -39,17 +39,6 @@ pub(crate) enum CopyEvent {
 pub(crate) struct BrokerCopy(Streaming<wire::CopyProgress>);
 
 impl BrokerCopy {
-    /// Returns `None` if the broker is too old to have the service.
-    fn of(
-        reply: Result<Response<Streaming<wire::CopyProgress>>, Status>,
-    ) -> io::Result<Option<BrokerCopy>> {
-        match reply {
-            Ok(reports) => Ok(Some(BrokerCopy(reports.into_inner()))),
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            Err(status) => Err(to_error(status)),
-        }
-    }
-
     /// Waits for the next report. [`io::ErrorKind::InvalidData`] means that the backup is damaged.
     pub(crate) async fn next(&mut self) -> io::Result<CopyEvent> {
         let report = self.0.message().await.map_err(to_error)?;
@@ -64,30 +53,31 @@ impl BrokerCopy {
 }
 
 impl VolumeFiles {
-    /// Starts to write an image from its checkpoint on, as the node with that uid. Returns `None` for an older broker.
+    /// Starts to write an image from its checkpoint on, as the node with that uid.
     pub(crate) async fn fill_image(
         &self,
         file: &TargetFile,
         uid: u32,
         parts: mpsc::Receiver<ImagePart>,
-    ) -> io::Result<Option<BrokerCopy>> {
+    ) -> io::Result<BrokerCopy> {
         let parts = ReceiverStream::new(parts).map(|part| match part {
             ImagePart::Chunk(offset, data) => Part::Chunk(wire::FileChunk { offset, data }),
             ImagePart::End => Part::End(true),
         });
         let parts = tokio_stream::once(Part::Target(self.target(file, uid))).chain(parts);
         let requests = parts.map(|part| wire::FillImagePart { part: Some(part) });
-        BrokerCopy::of(self.copies_client().await?.fill_image(requests).await)
+        let reports = self.copies_client().await?.fill_image(requests).await;
+        Ok(BrokerCopy(reports.map_err(to_error)?.into_inner()))
     }
 
-    /// Starts to restore a disk from a private directory of `source`. Returns `None` for an older broker.
+    /// Starts to restore a disk from a private directory of `source`.
     pub(crate) async fn restore_disk(
         &self,
         file: &TargetFile,
         writer: Writer,
         (source, directory): (&VolumeFiles, &str),
         backup: &DiskBackup,
-    ) -> io::Result<Option<BrokerCopy>> {
+    ) -> io::Result<BrokerCopy> {
         let request = wire::RestoreDiskRequest {
             target: Some(self.target(file, writer.uid)),
             directory: Some(source.file(directory)),
@@ -95,7 +85,8 @@ impl VolumeFiles {
             deadline_ns: writer.deadline_ns,
             lease_id: writer.lease_id,
         };
-        BrokerCopy::of(self.copies_client().await?.restore_disk(request).await)
+        let reports = self.copies_client().await?.restore_disk(request).await;
+        Ok(BrokerCopy(reports.map_err(to_error)?.into_inner()))
     }
 
     fn target(&self, file: &TargetFile, uid: u32) -> wire::CopyTarget {
