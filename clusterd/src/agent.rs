@@ -69,13 +69,7 @@ pub struct AgentContext {
 }
 
 /// Runs the agent until its task is dropped.
-pub async fn run(context: AgentContext) {
-    let san = San::new(Default::default(), &context.me.config.data_dir);
-    run_with_san(context, san).await;
-}
-
-/// Like [`run`], for a host that may have Fibre Channel fabrics.
-pub(crate) async fn run_with_san(context: AgentContext, san: San) {
+pub(crate) async fn run(context: AgentContext, san: San) {
     let (ended_tx, mut ended) = mpsc::channel(ENDED_MAX);
     let mut agent = Agent {
         context: context.clone(),

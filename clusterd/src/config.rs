@@ -19,7 +19,7 @@ use serde::Deserialize;
 use self::host_info::host_cpu;
 use crate::fencing::FenceAgent;
 use crate::option_types::accel::Accel;
-use crate::option_types::{UidRange, WebhookConfig};
+use crate::option_types::{Fabrics, UidRange, WebhookConfig};
 use crate::watchdog_device;
 
 pub use self::web::WebConfig;
@@ -37,6 +37,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The name under which this host creates or joins a cluster. From then on, the cluster has its name.
     pub name: Name,
+    /// This host's Fibre Channel fabrics.
+    pub fabrics: Fabrics,
     /// The listen address for peers and `clusterctl`.
     pub listen: SocketAddr,
     /// The `host:port` that peers and clients connect to.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, FromArgMatches, Subcommand};
+use clap::{CommandFactory, FromArgMatches};
 use cluster_model::counted;
 use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::host::watchdog::holder;
@@ -24,26 +24,14 @@ const EXIT_CONFIG: u8 = 78;
 /// The longest time for which one blocked worker thread delays the others. It is well below the election timeout.
 const WAKE_INTERVAL: Duration = Duration::from_millis(200);
 
-// `Action` is public, so a new variant there would break programs that match on it.
-#[derive(Subcommand)]
-enum NewerAction {
-    /// Tell another node this host's new address, after the addresses of all hosts have changed.
-    ///
-    /// Run on every host but one, with that host's address, while clusterd runs on both.
-    Announce {
-        /// The new address of another node.
-        #[arg(value_name = "HOST:PORT")]
-        peer: String,
-    },
-}
-
 fn main() -> ExitCode {
     host_util::core_dump::rule_out();
-    let (cli, newer) = parse_arguments();
+    let command = Cli::command().version(build_version::version!());
+    let cli = Cli::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let cli = cli.with_default_file(Path::new(DEFAULT_FILE));
     // The holder needs no threads, and must start even if the configuration file has become invalid.
     let Some(Action::HoldWatchdog { device, .. }) = &cli.action else {
-        return configured(cli, newer);
+        return configured(cli);
     };
     match holder::run(device) {
         Ok(()) => ExitCode::SUCCESS,
@@ -54,20 +42,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse_arguments() -> (Cli, Option<NewerAction>) {
-    let command = Cli::command().version(build_version::version!());
-    let matches = NewerAction::augment_subcommands(command).get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let is_newer = (matches.subcommand_name()).is_some_and(NewerAction::has_subcommand);
-    let newer = is_newer.then(|| NewerAction::from_arg_matches(&matches));
-    (cli, newer.transpose().unwrap_or_else(|error| error.exit()))
-}
-
 /// Loads the configuration and runs the daemon or a subcommand.
 #[tokio::main]
-async fn configured(cli: Cli, newer: Option<NewerAction>) -> ExitCode {
-    let (config, fabrics) = match cli.load_with_fabrics() {
-        Ok(loaded) => loaded,
+async fn configured(cli: Cli) -> ExitCode {
+    let config = match cli.load() {
+        Ok(config) => config,
         Err(error) => {
             report(&error);
             return ExitCode::from(EXIT_CONFIG);
@@ -84,10 +63,9 @@ async fn configured(cli: Cli, newer: Option<NewerAction>) -> ExitCode {
         report(&error);
         return ExitCode::from(EXIT_CONFIG);
     }
-    let ended = match (cli.action, newer) {
-        (None, None) => run(config, fabrics).await,
-        (None, Some(action)) => act_newer(&config, action).await,
-        (Some(action), _) => act(&config, cli.config.as_deref(), action).await,
+    let ended = match cli.action {
+        None => run(config).await,
+        Some(action) => act(&config, cli.config.as_deref(), action).await,
     };
     ended.unwrap_or_else(|error| {
         report(&error);
@@ -108,6 +86,7 @@ fn report(error: &dyn std::fmt::Display) {
 /// Runs a subcommand.
 async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Result<ExitCode> {
     let said = match action {
+        Action::Announce { peer } => announce::run(config, &peer).await?,
         Action::Join {
             token_file,
             check: true,
@@ -156,12 +135,6 @@ async fn act(config: &Config, file: Option<&Path>, action: Action) -> anyhow::Re
     Ok(ExitCode::SUCCESS)
 }
 
-async fn act_newer(config: &Config, action: NewerAction) -> anyhow::Result<ExitCode> {
-    let NewerAction::Announce { peer } = action;
-    println!("{}", escape::lines(&announce::run(config, &peer).await?));
-    Ok(ExitCode::SUCCESS)
-}
-
 /// Prints the warnings about a configuration that has loaded, and returns its summary.
 fn check_config(config: &Config, file: Option<&Path>) -> String {
     match file {
@@ -199,15 +172,13 @@ fn keep_workers_polling() -> std::io::Result<()> {
     waking.map(drop)
 }
 
-async fn run(config: Config, fabrics: clusterd::option_types::Fabrics) -> anyhow::Result<ExitCode> {
+async fn run(config: Config) -> anyhow::Result<ExitCode> {
     clusterd::telemetry::init();
     keep_workers_polling()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ended = loop {
-        let node =
-            Node::start_with_fabrics(config.clone(), fabrics.clone(), clusterd::admin::serve)
-                .await?;
+        let node = Node::start(config.clone(), clusterd::admin::serve).await?;
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_model::cluster::alert::{ActiveAlert, Reader, Unrestricted};
+use cluster_model::cluster::alert::{ActiveAlert, Reader};
 use cluster_model::{
     ClusterState, LogIndex, NodeId, NodeLoad, Object, Observed, Vm, VmId, VolumeId,
 };
@@ -103,11 +103,6 @@ impl SoftState {
         let retries = &self.nodes.get(&vm.ownership.owner?)?.retries;
         let retry = retries.iter().find(|retry| retry.vm == Some(vm.id))?;
         Some(&retry.error)
-    }
-
-    /// The alert text for a node that keeps retrying operations.
-    pub fn retry_alert(&self, state: &ClusterState, node: NodeId) -> Option<String> {
-        Some(self.failing_operations(state, node, &Unrestricted)?.says)
     }
 
     /// The alert for the operations that a node keeps retrying. A reader with tags sees only those of its VMs.

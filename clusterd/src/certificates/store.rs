@@ -530,13 +530,6 @@ impl CertificateStore {
         let expect = Expect::Remote(self.remotes(), cluster.to_owned());
         Ok(tls::client(expect, Some(&current.credentials))?.into())
     }
-
-    /// Waits until the node has certificates.
-    pub async fn until_papers(&self) {
-        let mut current = self.inner.current.subscribe();
-        // The sender lives in `self`.
-        let _ = current.wait_for(Option::is_some).await;
-    }
 }
 
 fn make_private(folder: &Path) -> Result<(), CertificateStoreError> {

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use super::options::{Options, read_file};
 use super::{Config, ConfigError};
-use crate::option_types::Fabrics;
 
 /// The configuration file that `clusterd` reads by default.
 pub const DEFAULT_FILE: &str = "/etc/baton/clusterd.toml";
@@ -95,6 +94,14 @@ pub enum Action {
         #[arg(long, conflicts_with = "check")]
         skip_check: bool,
     },
+    /// Tell another node this host's new address, after the addresses of all hosts have changed.
+    ///
+    /// Run on every host but one, with that host's address, while clusterd runs on both.
+    Announce {
+        /// The new address of another node.
+        #[arg(value_name = "HOST:PORT")]
+        peer: String,
+    },
 }
 
 /// The type of a host shutdown.
@@ -122,17 +129,10 @@ impl Cli {
 
     /// Merges the flags, the file and the host's defaults in that order of precedence, and validates the result.
     pub fn load(&self) -> Result<Config, ConfigError> {
-        Ok(self.load_with_fabrics()?.0)
-    }
-
-    /// Like [`Cli::load`], and also returns the host's Fibre Channel fabrics.
-    pub fn load_with_fabrics(&self) -> Result<(Config, Fabrics), ConfigError> {
         let file = match &self.config {
             Some(path) => read_file(path)?,
             None => Options::default(),
         };
-        let options = self.options.clone().over(file);
-        let fabrics = options.fabrics()?;
-        Ok((options.check()?, fabrics))
+        self.options.clone().over(file).check()
     }
 }

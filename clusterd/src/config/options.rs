@@ -214,10 +214,6 @@ impl Options {
         }
     }
 
-    pub(super) fn fabrics(&self) -> Result<Fabrics, ConfigError> {
-        Fabrics::new(&self.fabric).map_err(|error| value("fabric", error.to_string()))
-    }
-
     pub(super) fn check(self) -> Result<Config, ConfigError> {
         let data_dir = self
             .data_dir
@@ -305,6 +301,8 @@ impl Options {
             watchdog_device::check(path).map_err(|problem| value("watchdog", problem))?;
         }
         Ok(Config {
+            fabrics: Fabrics::new(&self.fabric)
+                .map_err(|error| value("fabric", error.to_string()))?,
             data_dir,
             name,
             listen,

@@ -15,7 +15,6 @@
 //! match. The restarted daemon shortens each deadline to its own lease, and records the end of the absence when all
 //! monitors have confirmed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_model::access::MemberStatus;
@@ -50,16 +49,6 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Registers this daemon in the log, and repeats that when it is due, such as after the node was declared lost.
 pub async fn register(me: Identity, log: Log, lease: Lease) {
-    register_with_fabrics(me, BTreeSet::new(), log, lease).await;
-}
-
-/// Like [`register`], for a host with Fibre Channel fabrics.
-pub(crate) async fn register_with_fabrics(
-    me: Identity,
-    fabrics: BTreeSet<cluster_model::Name>,
-    log: Log,
-    lease: Lease,
-) {
     let mut state = log.raft.state();
     let config = &me.config;
     // The lease must not wait for the QEMU probe, so the recorded facts apply until it answers. A new node has no VMs
@@ -88,7 +77,7 @@ pub(crate) async fn register_with_fabrics(
             let qemu = found.as_ref().or(unchanged.map(|node| &node.facts.qemu));
             all.qemu = qemu.cloned().flatten();
             if let Some(qemu) = &mut all.qemu {
-                qemu.hardware.fabrics.clone_from(&fabrics);
+                qemu.hardware.fabrics = config.fabrics.names();
             }
             let registered_mib = known.map_or(0, |node| config.with_huge_pages_mib(&node.facts));
             if registered_mib != all.memory_mib {

@@ -54,7 +54,6 @@ pub struct NodeHandle {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
-    pub(crate) fabrics: crate::option_types::Fabrics,
     pub(crate) clock: Clock,
     pub(crate) faults: Faults,
     pub(crate) fence_probes: crate::fencing::Probes,

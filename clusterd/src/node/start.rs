@@ -35,7 +35,6 @@ use crate::member::deferred_service::DeferredService;
 use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
 use crate::net::{Dialer, TlsListener};
 use crate::node_lease::Lease;
-use crate::option_types::Fabrics;
 use crate::{agent, controllers, event_logger, fault_monitor, faults, peer_service, raft, trust};
 
 /// The longest that heartbeats wait for the monitors of an earlier daemon to answer.
@@ -54,15 +53,6 @@ impl Node {
     /// Starts a node's services, and resumes its membership if it has one. `more` can add services to those for peers.
     pub async fn start(
         config: Config,
-        more: impl FnOnce(&NodeHandle, Routes) -> Routes,
-    ) -> Result<Node, NodeError> {
-        Node::start_with_fabrics(config, Fabrics::default(), more).await
-    }
-
-    /// Like [`Node::start`], for a host with Fibre Channel fabrics.
-    pub async fn start_with_fabrics(
-        config: Config,
-        fabrics: Fabrics,
         more: impl FnOnce(&NodeHandle, Routes) -> Routes,
     ) -> Result<Node, NodeError> {
         let data_dir = config.data_dir.clone();
@@ -97,7 +87,6 @@ impl Node {
                 sign_in_links: Default::default(),
                 oidc: Default::default(),
                 config: Arc::new(config),
-                fabrics,
             }),
         };
         let config = &handle.shared.config;
@@ -280,13 +269,7 @@ impl NodeHandle {
                 async move { node.reports_of(&Default::default()).await.ok() }
             },
         ));
-        let fabrics = &self.shared.fabrics;
-        self.spawn(heartbeat::register_with_fabrics(
-            me.clone(),
-            fabrics.names(),
-            log.clone(),
-            lease.clone(),
-        ));
+        self.spawn(heartbeat::register(me.clone(), log.clone(), lease.clone()));
         self.spawn(crate::lease::removal::watch(
             me.clone(),
             log.clone(),
@@ -433,7 +416,7 @@ impl NodeHandle {
             me.config.storage_source(),
             log.raft.state(),
         ));
-        let san = San::new(self.shared.fabrics.clone(), &me.config.data_dir);
+        let san = San::new(me.config.fabrics.clone(), &me.config.data_dir);
         self.spawn(san.clone().delete_unneeded_ports(me.node, log.clone()));
         self.spawn(crate::lease::disarm::follow(
             me.clone(),
@@ -493,7 +476,7 @@ impl NodeHandle {
             host.monitors.clone(),
             self.faults().clone(),
         ));
-        self.spawn(agent::run_with_san(
+        self.spawn(agent::run(
             agent::AgentContext {
                 me,
                 log,

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
 use crate::heartbeat::HeartbeatSlot;
-use crate::tls::{Stream, WriteHalf};
+use crate::tls::Stream;
 
 /// The protocol over TLS, between hosts.
 pub const REMOTE: u16 = 1;
@@ -224,14 +224,6 @@ pub async fn read_message<M: DeserializeOwned>(
 }
 
 /// Sends frames until their channel closes.
-pub async fn write_frames<M: Serialize, D: Deref<Target = [u8]>>(
-    stream: WriteHalf,
-    frames: mpsc::UnboundedReceiver<Frame<M, D>>,
-) -> io::Result<()> {
-    send_frames(stream, frames).await
-}
-
-/// Like [`write_frames`], on any stream.
 pub async fn send_frames<M: Serialize, D: Deref<Target = [u8]>>(
     stream: impl AsyncWrite + Unpin,
     mut frames: mpsc::UnboundedReceiver<Frame<M, D>>,
