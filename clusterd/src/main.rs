@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 use cluster_model::counted;
-use clusterd::config::{Action, Cli, Config, DEFAULT_FILE};
-use clusterd::host::watchdog::holder;
+use clusterd::base::config::{Action, Cli, Config, DEFAULT_FILE};
 use clusterd::member::NodeError;
 use clusterd::node::{self, Node};
-use clusterd::{announce, check, host_stop, join, recover, service};
+use clusterd::resources::check;
+use clusterd::resources::host::watchdog::holder;
+use clusterd::subcommands::{announce, host_stop, join, recover};
+use clusterd::tasks::service;
 use tokio::signal::unix::{SignalKind, signal};
 use user_text::escape;
 
@@ -173,12 +175,12 @@ fn keep_workers_polling() -> std::io::Result<()> {
 }
 
 async fn run(config: Config) -> anyhow::Result<ExitCode> {
-    clusterd::telemetry::init();
+    clusterd::base::telemetry::init();
     keep_workers_polling()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let ended = loop {
-        let node = Node::start(config.clone(), clusterd::admin::serve).await?;
+        let node = Node::start(config.clone(), clusterd::api::admin::serve).await?;
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
@@ -199,6 +201,6 @@ async fn run(config: Config) -> anyhow::Result<ExitCode> {
         node.stop().await;
         break ExitCode::SUCCESS;
     };
-    clusterd::telemetry::stop();
+    clusterd::base::telemetry::stop();
     Ok(ended)
 }

@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use cluster_model::ClusterState;
 
-use crate::certificates::CertificateStore;
-use crate::host::Host;
-use crate::host::networks::addresses_on;
-use crate::identity::Identity;
-use crate::lease::leader::Leader;
-use crate::lease::report::Seen;
-use crate::log::Log;
-use crate::net::Dialer;
-use crate::node_lease::Lease;
-use crate::{check, trust};
+use crate::base::identity::Identity;
+use crate::base::log::Log;
+use crate::resources::certificates::CertificateStore;
+use crate::resources::host::Host;
+use crate::resources::host::networks::addresses_on;
+use crate::resources::lease::leader::Leader;
+use crate::resources::lease::report::Seen;
+use crate::resources::net::Dialer;
+use crate::resources::node_lease::Lease;
+use crate::resources::{check, trust};
 
 /// A node that belongs to a cluster.
 #[derive(Clone, Debug)]

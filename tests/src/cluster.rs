@@ -323,7 +323,7 @@ impl Drop for TestCluster {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         for node in &self.local.nodes {
-            clusterd::host::cgroups::Groups::of_host(&node.folder).sweep();
+            clusterd::resources::host::cgroups::Groups::of_host(&node.folder).sweep();
         }
     }
 }

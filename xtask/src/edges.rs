@@ -15,66 +15,66 @@ const GENERATED: [&str; 4] = ["admin", "broker", "monitor", "peer"];
 
 /// The boundary modules, which convert between messages and the model's types.
 const EDGES: &[&str] = &[
-    "clusterd/src/admin/",
-    "clusterd/src/agent/detour.rs", // probes the links to a source
-    "clusterd/src/agent/executor/ownership.rs", // announces a re-key to a running monitor
-    "clusterd/src/net.rs",          // builds the large probe
-    "clusterd/src/agent/handover.rs", // calls the destination and the local monitor
-    "clusterd/src/agent/permit.rs", // the model's permit, on its way to a monitor
-    "clusterd/src/agent/report.rs", // asks the source for its figures
-    "clusterd/src/agent/view.rs",   // a monitor's status, as the model sees it
-    "clusterd/src/check/answer.rs",
-    "clusterd/src/check/join.rs", // asks members about a host that wants to join
-    "clusterd/src/check/links.rs", // probes the other nodes
-    "clusterd/src/check/node.rs", // asks the other nodes and the broker
-    "clusterd/src/history/query.rs", // asks the other nodes for their copies
-    "clusterd/src/history/replication.rs",
-    "clusterd/src/history/sampling.rs", // reads the monitors' counters
-    "clusterd/src/mail.rs",             // pings the other voters
-    "clusterd/src/host/accounts.rs", // describes accounts for the broker, and asks for their keys
-    "clusterd/src/host/broker.rs",
-    "clusterd/src/host/broker/",
-    "clusterd/src/host/certify.rs", // requests fence tests
-    "clusterd/src/host/luns.rs",    // the broker's link to the log
-    "clusterd/src/host/monitors/",
-    "clusterd/src/host/volumes.rs", // asks the broker what it reaches
-    "clusterd/src/host/relays.rs",  // configures relays in the broker and machine files
-    "clusterd/src/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
-    "clusterd/src/host_stop.rs",    // a client of its own daemon
-    "clusterd/src/host_stop/storage.rs",
-    "clusterd/src/join.rs",
-    "clusterd/src/lease/announcement.rs", // calls the peers of a node that has moved
-    "clusterd/src/lease/heartbeat.rs",
-    "clusterd/src/lease/isolation.rs", // reads heartbeats through other nodes
-    "clusterd/src/lease/leader.rs",    // a heartbeat becomes the model's, its grant the reply
-    "clusterd/src/lease/removal.rs",   // calls the voters
-    "clusterd/src/lease/report_store.rs", // keeps the monitors' statuses
-    "clusterd/src/lease/storage.rs",   // lists the running monitors
-    "clusterd/src/load/link_test.rs",  // sends test data to another node
-    "clusterd/src/load/sharing.rs",    // exchanges CPU histories with the leader
-    "clusterd/src/member/ceph.rs",     // asks Ceph through other nodes
-    "clusterd/src/member/handle.rs",   // asks the leader for what nodes report
-    "clusterd/src/node/networks/probes.rs", // pings the other nodes
-    "clusterd/src/node/predecessor.rs", // asks the broker for a volume's former cluster
-    "clusterd/src/operations/snapshot_reader.rs", // turns the broker's pieces into extents
-    "clusterd/src/operations/source.rs", // reads through another node
-    "clusterd/src/host/volume_files.rs", // the client of the broker's file service
-    "clusterd/src/host/volume_files/",
-    "clusterd/src/local_client.rs", // connects to the local daemon
-    "clusterd/src/peer_service.rs",
+    "clusterd/src/api/admin/",
+    "clusterd/src/tasks/agent/detour.rs", // probes the links to a source
+    "clusterd/src/tasks/agent/executor/ownership.rs", // announces a re-key to a running monitor
+    "clusterd/src/resources/net.rs",      // builds the large probe
+    "clusterd/src/tasks/agent/handover.rs", // calls the destination and the local monitor
+    "clusterd/src/tasks/agent/permit.rs", // the model's permit, on its way to a monitor
+    "clusterd/src/tasks/agent/report.rs", // asks the source for its figures
+    "clusterd/src/tasks/agent/view.rs",   // a monitor's status, as the model sees it
+    "clusterd/src/resources/check/answer.rs",
+    "clusterd/src/resources/check/join.rs", // asks members about a host that wants to join
+    "clusterd/src/resources/check/links.rs", // probes the other nodes
+    "clusterd/src/resources/check/node.rs", // asks the other nodes and the broker
+    "clusterd/src/tasks/history/query.rs",  // asks the other nodes for their copies
+    "clusterd/src/tasks/history/replication.rs",
+    "clusterd/src/tasks/history/sampling.rs", // reads the monitors' counters
+    "clusterd/src/api/mail.rs",               // pings the other voters
+    "clusterd/src/resources/host/accounts.rs", // describes accounts for the broker, and asks for their keys
+    "clusterd/src/resources/host/broker.rs",
+    "clusterd/src/resources/host/broker/",
+    "clusterd/src/resources/host/certify.rs", // requests fence tests
+    "clusterd/src/resources/host/luns.rs",    // the broker's link to the log
+    "clusterd/src/resources/host/monitors/",
+    "clusterd/src/resources/host/volumes.rs", // asks the broker what it reaches
+    "clusterd/src/resources/host/relays.rs",  // configures relays in the broker and machine files
+    "clusterd/src/resources/host/storage_paths.rs", // from the log to brokers, monitors and other nodes
+    "clusterd/src/subcommands/host_stop.rs",        // a client of its own daemon
+    "clusterd/src/subcommands/host_stop/storage.rs",
+    "clusterd/src/subcommands/join.rs",
+    "clusterd/src/resources/lease/announcement.rs", // calls the peers of a node that has moved
+    "clusterd/src/resources/lease/heartbeat.rs",
+    "clusterd/src/resources/lease/isolation.rs", // reads heartbeats through other nodes
+    "clusterd/src/resources/lease/leader.rs", // a heartbeat becomes the model's, its grant the reply
+    "clusterd/src/resources/lease/removal.rs", // calls the voters
+    "clusterd/src/resources/lease/report_store.rs", // keeps the monitors' statuses
+    "clusterd/src/resources/lease/storage.rs", // lists the running monitors
+    "clusterd/src/tasks/load/link_test.rs",   // sends test data to another node
+    "clusterd/src/tasks/load/sharing.rs",     // exchanges CPU histories with the leader
+    "clusterd/src/member/ceph.rs",            // asks Ceph through other nodes
+    "clusterd/src/member/handle.rs",          // asks the leader for what nodes report
+    "clusterd/src/node/networks/probes.rs",   // pings the other nodes
+    "clusterd/src/node/predecessor.rs",       // asks the broker for a volume's former cluster
+    "clusterd/src/tasks/operations/snapshot_reader.rs", // turns the broker's pieces into extents
+    "clusterd/src/tasks/operations/source.rs", // reads through another node
+    "clusterd/src/resources/host/volume_files.rs", // the client of the broker's file service
+    "clusterd/src/resources/host/volume_files/",
+    "clusterd/src/subcommands/local_client.rs", // connects to the local daemon
+    "clusterd/src/api/peer_service.rs",
     "clusterd/raft/src/",
-    "clusterd/src/recover.rs",        // a client of its own daemon
-    "clusterd/src/recover/quorum.rs", // asks the other survivors
-    "clusterd/src/remote/",
-    "clusterd/src/remote_service.rs",
-    "clusterd/src/replica/blocks.rs", // the broker's and the remote's streams of blocks
-    "clusterd/src/replica/differences.rs",
-    "clusterd/src/replica/checksums.rs",
-    "clusterd/src/replica/verifier.rs",
-    "clusterd/src/replica/pass.rs",
-    "clusterd/src/replica/receiver.rs",
-    "clusterd/src/trust/exchange.rs",
-    "clusterd/src/trust/renewal.rs", // calls the signing nodes
+    "clusterd/src/subcommands/recover.rs", // a client of its own daemon
+    "clusterd/src/subcommands/recover/quorum.rs", // asks the other survivors
+    "clusterd/src/tasks/remote/",
+    "clusterd/src/api/remote_service.rs",
+    "clusterd/src/tasks/replica/blocks.rs", // the broker's and the remote's streams of blocks
+    "clusterd/src/tasks/replica/differences.rs",
+    "clusterd/src/tasks/replica/checksums.rs",
+    "clusterd/src/tasks/replica/verifier.rs",
+    "clusterd/src/tasks/replica/pass.rs",
+    "clusterd/src/tasks/replica/receiver.rs",
+    "clusterd/src/resources/trust/exchange.rs",
+    "clusterd/src/resources/trust/renewal.rs", // calls the signing nodes
     "monitor-core/src/control.rs",
     "monitor-core/src/control/fill.rs",
     "monitor-core/src/control/send_request.rs",
@@ -100,12 +100,12 @@ const EDGES: &[&str] = &[
 const GENERATED_INSIDE: &[&str] = &[
     // These use a monitor's measurements unchanged; separate types would have the same fields.
     "clusterd/src/member/measurements.rs",
-    "clusterd/src/agent/summary.rs",
-    "clusterd/src/lease/report.rs",
+    "clusterd/src/tasks/agent/summary.rs",
+    "clusterd/src/resources/lease/report.rs",
     // These evaluate the findings of the broker and monitors, field by field.
-    "clusterd/src/check.rs",
-    "clusterd/src/check/bridges.rs",
-    "clusterd/src/check/confinement.rs",
+    "clusterd/src/resources/check.rs",
+    "clusterd/src/resources/check/bridges.rs",
+    "clusterd/src/resources/check/confinement.rs",
 ];
 
 /// An operation that only listed files may perform.
@@ -135,21 +135,21 @@ const CONFINED: [Confined; 5] = [
         does: "allows `unsafe`",
         marks: &["allow(unsafe_code"],
         places: &[
-            "clusterd/src/check/kvm.rs",                     // one ioctl of /dev/kvm
-            "clusterd/src/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
-            "clusterd/src/watchdog_device.rs",               // watchdog ioctls
-            "migration-core/rdma/src/verbs.rs",              // libibverbs, and all below it
+            "clusterd/src/resources/check/kvm.rs", // one ioctl of /dev/kvm
+            "clusterd/src/resources/host/reserved_ports/peer_lock.rs", // SO_LOCK_FILTER
+            "clusterd/src/base/watchdog_device.rs", // watchdog ioctls
+            "migration-core/rdma/src/verbs.rs",    // libibverbs, and all below it
             "migration-core/src/socket_options.rs", // TCP_INFO and two setters, generated by nix
-            "storage/disk/src/aio.rs",              // Linux AIO, below it
-            "storage/disk/src/lun/buffers.rs",      // shared memory
-            "storage/lun-server/src/scsi.rs",       // SG_IO and BLKDISCARD, below it
-            "storage/rbd/src/ffi.rs",               // librados and librbd, and all below it
-            "vmm/src/confine/privileges.rs",        // capabilities, descriptors
-            "vmm/src/tap.rs",                       // a tap's ioctls, and bpf(2) below it
-            "vmm/src/async_fd.rs",                  // descriptors that the runtime watches
-            "vmm/src/builtin/kvm.rs",               // KVM's ioctls, and all below it
-            "vmm/src/builtin/memory.rs",            // `madvise` on the guest's memory
-            "vmm/src/builtin/userfault.rs",         // userfaultfd's system calls
+            "storage/disk/src/aio.rs",             // Linux AIO, below it
+            "storage/disk/src/lun/buffers.rs",     // shared memory
+            "storage/lun-server/src/scsi.rs",      // SG_IO and BLKDISCARD, below it
+            "storage/rbd/src/ffi.rs",              // librados and librbd, and all below it
+            "vmm/src/confine/privileges.rs",       // capabilities, descriptors
+            "vmm/src/tap.rs",                      // a tap's ioctls, and bpf(2) below it
+            "vmm/src/async_fd.rs",                 // descriptors that the runtime watches
+            "vmm/src/builtin/kvm.rs",              // KVM's ioctls, and all below it
+            "vmm/src/builtin/memory.rs",           // `madvise` on the guest's memory
+            "vmm/src/builtin/userfault.rs",        // userfaultfd's system calls
             "vmm/src/builtin/usermode.rs", // a guest's code on threads of this process, and all below it
         ],
     },
@@ -164,44 +164,44 @@ const CONFINED: [Confined; 5] = [
             "connect_timeout(",
         ],
         places: &[
-            "clusterd/src/ldap/server.rs",             // to directory servers
-            "clusterd/src/host/monitors/snapshots.rs", // hands a monitor its files
-            "clusterd/src/host/reserved_ports.rs",     // hands a monitor its storage connections
-            "clusterd/src/host/watchdog/holder.rs",    // to the watchdog holder
-            "clusterd/src/local_client.rs",            // the daemon of this host
-            "clusterd/src/net.rs",                     // between nodes
-            "migration-core/src/net.rs",               // memory channels
-            "migration-core/src/tls/kernel.rs",        // tests kernel TLS on loopback
-            "proto/src/unix.rs",                       // to a socket of the same host
-            "storage/disk/src/dialer.rs",              // to storage
-            "storage/smb/src/socket.rs",               // to SMB and Kerberos servers
-            "vmm/src/passed_files.rs",                 // passes a monitor its taps
-            "vmm/src/tap/relay.rs",                    // to the NAT network of a local cluster
-            "clusterd/web/src/download.rs",            // to image servers
-            "cli/src/",                                // a client
+            "clusterd/src/clients/ldap/server.rs", // to directory servers
+            "clusterd/src/resources/host/monitors/snapshots.rs", // hands a monitor its files
+            "clusterd/src/resources/host/reserved_ports.rs", // hands a monitor its storage connections
+            "clusterd/src/resources/host/watchdog/holder.rs", // to the watchdog holder
+            "clusterd/src/subcommands/local_client.rs",      // the daemon of this host
+            "clusterd/src/resources/net.rs",                 // between nodes
+            "migration-core/src/net.rs",                     // memory channels
+            "migration-core/src/tls/kernel.rs",              // tests kernel TLS on loopback
+            "proto/src/unix.rs",                             // to a socket of the same host
+            "storage/disk/src/dialer.rs",                    // to storage
+            "storage/smb/src/socket.rs",                     // to SMB and Kerberos servers
+            "vmm/src/passed_files.rs",                       // passes a monitor its taps
+            "vmm/src/tap/relay.rs", // to the NAT network of a local cluster
+            "clusterd/web/src/download.rs", // to image servers
+            "cli/src/",             // a client
         ],
     },
     Confined {
         does: "listens for connections, or accepts them",
         marks: &["Listener::bind", "Listener::from_std", "listener.accept()"],
         places: &[
-            "clusterd/src/host/networks.rs", // only tests whether an address can be bound
-            "clusterd/src/host/migration_ports.rs", // probes for a free port
-            "clusterd/src/file_restore/appliance.rs", // a backup's disks, for the disposable VM
-            "clusterd/src/metrics.rs",       // the metrics port
-            "clusterd/src/node/networks.rs", // binds it on further cluster networks
-            "clusterd/src/node/start.rs",    // binds the node's port
-            "clusterd/src/net/tls_listener.rs", // accepts on the node's port
-            "migration-core/src/net.rs",     // memory channels
-            "migration-core/src/tls/kernel.rs", // tests kernel TLS on loopback
+            "clusterd/src/resources/host/networks.rs", // only tests whether an address can be bound
+            "clusterd/src/resources/host/migration_ports.rs", // probes for a free port
+            "clusterd/src/tasks/file_restore/appliance.rs", // a backup's disks, for the disposable VM
+            "clusterd/src/api/metrics.rs",                  // the metrics port
+            "clusterd/src/node/networks.rs",                // binds it on further cluster networks
+            "clusterd/src/node/start.rs",                   // binds the node's port
+            "clusterd/src/resources/net/tls_listener.rs",   // accepts on the node's port
+            "migration-core/src/net.rs",                    // memory channels
+            "migration-core/src/tls/kernel.rs",             // tests kernel TLS on loopback
             "monitor-core/src/monitor/migration/listeners.rs", // their ports
-            "proto/src/unix.rs",             // sockets for the same host
-            "storage/disk/src/nfs/scripted_server.rs", // for tests
-            "storage/nfs-server/src/lib.rs", // NFS
-            "storage-broker/src/export/listener.rs", // NBD
-            "storage-broker/src/relay.rs",   // redirected storage I/O
+            "proto/src/unix.rs",                            // sockets for the same host
+            "storage/disk/src/nfs/scripted_server.rs",      // for tests
+            "storage/nfs-server/src/lib.rs",                // NFS
+            "storage-broker/src/export/listener.rs",        // NBD
+            "storage-broker/src/relay.rs",                  // redirected storage I/O
             "vmm/src/qemu_process/sockets.rs", // QEMU's multifd channels, inside its sandbox
-            "cli/src/",                      // local clusters and the screen proxy
+            "cli/src/",                        // local clusters and the screen proxy
         ],
     },
 ];

@@ -6,8 +6,8 @@ use proto::peer::RelayCephRequest;
 use proto::peer::peer_client::PeerClient;
 
 use super::Member;
-use crate::host::accounts;
-use crate::host::broker::ceph::{CEPH_TIMEOUT, decode_answer};
+use crate::resources::host::accounts;
+use crate::resources::host::broker::ceph::{CEPH_TIMEOUT, decode_answer};
 
 /// Limits the wait when Ceph itself is silent.
 const NODES_MAX: usize = 3;

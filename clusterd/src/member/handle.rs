@@ -20,17 +20,17 @@ use tonic::transport::Channel;
 
 use super::Member;
 use super::deferred_service::DeferredService;
-use crate::activity::ActivityQueue;
-use crate::certificates::CertificateStore;
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::faults::Faults;
-use crate::host::broker::Broker;
-use crate::host::monitors::Monitor;
-use crate::lease::report::Reports;
-use crate::log::{CommandError, Log};
-use crate::net::{self, Dialer, TlsListener};
+use crate::base::clock::Clock;
+use crate::base::config::Config;
+use crate::base::faults::Faults;
+use crate::base::log::{CommandError, Log};
 use crate::raft::RaftService;
+use crate::resources::activity::ActivityQueue;
+use crate::resources::certificates::CertificateStore;
+use crate::resources::host::broker::Broker;
+use crate::resources::host::monitors::Monitor;
+use crate::resources::lease::report::Reports;
+use crate::resources::net::{self, Dialer, TlsListener};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) clock: Clock,
     pub(crate) faults: Faults,
-    pub(crate) fence_probes: crate::fencing::Probes,
+    pub(crate) fence_probes: crate::base::fencing::Probes,
     pub(crate) cert_store: CertificateStore,
     pub(crate) tls_listener: TlsListener,
     pub(crate) dialer: Dialer,

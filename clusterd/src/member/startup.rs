@@ -10,11 +10,11 @@ use std::time::Duration;
 use cluster_model::{ClusterInfo, NodeId};
 use proto::token::AccessToken;
 
-use crate::certificates::authority::AuthorityError;
-use crate::certificates::{CertificateStoreError, RecoveryKey};
-use crate::host::watchdog::Unusable;
-use crate::log::CommandError;
+use crate::base::log::CommandError;
 use crate::raft::{ProposeError, StartError};
+use crate::resources::certificates::authority::AuthorityError;
+use crate::resources::certificates::{CertificateStoreError, RecoveryKey};
+use crate::resources::host::watchdog::Unusable;
 
 /// The time that a joining or restoring node waits to appear in its own replica.
 pub(crate) const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ pub enum BeginError {
     )]
     StillThere(Vec<String>),
     #[error(transparent)]
-    Backup(#[from] crate::backup::BackupError),
+    Backup(#[from] crate::resources::backup::BackupError),
     #[error("{} contains no certificate authority, because its cluster was never fully initialized", .0.display())]
     Unfinished(PathBuf),
     #[error("this node was admitted, but did not receive the Raft log within {} s; check that the members can reach {address}", BEGIN_TIMEOUT.as_secs())]

@@ -8,12 +8,12 @@ use proto::token::{AccessToken, Secret};
 
 use super::predecessor::Predecessor;
 use super::run_to_completion;
-use crate::certificates::authority::{self, AuthorityError, RootKey};
-use crate::certificates::{self, NodeCertificates, RecoveryKey};
-use crate::log::CommandError;
+use crate::base::log::CommandError;
+use crate::base::option_types::BROKER_UIDS;
 use crate::member::{BeginError, Member, NewCluster, NodeError, NodeHandle, OldVolume};
-use crate::option_types::BROKER_UIDS;
-use crate::trust;
+use crate::resources::certificates::authority::{self, AuthorityError, RootKey};
+use crate::resources::certificates::{self, NodeCertificates, RecoveryKey};
+use crate::resources::trust;
 
 /// The lifetime of the first administrator's token.
 const FIRST_TOKEN_MS: u64 = 90 * 24 * 3_600 * 1_000;

@@ -10,9 +10,9 @@ use cluster_model::{Incarnation, Name, NodeId};
 use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use crate::host::confine::Confiner;
-use crate::host::monitors::Monitors;
 use crate::member::NodeError;
+use crate::resources::host::confine::Confiner;
+use crate::resources::host::monitors::Monitors;
 
 /// The contents of `node.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub(super) struct StoredIdentity {
 
 /// Derives the incarnation from the kernel's boot ID.
 pub(super) fn incarnation() -> Incarnation {
-    let boot_id = crate::shortage::boot_id().as_bytes();
+    let boot_id = crate::base::shortage::boot_id().as_bytes();
     // 0 means "never registered".
     Incarnation(xxhash_rust::xxh3::xxh3_64(boot_id.trim_ascii()).max(1))
 }
@@ -121,7 +121,7 @@ pub(super) fn write_identity(data_dir: &Path, stored: &StoredIdentity) -> io::Re
 const MEMBER_FILES: [&str; 5] = ["node.json", "age.json", "networks.json", "raft", "trust"];
 
 /// Ends the membership of a node whose daemon is stopped, as [`super::Node::forget`] does for one that runs.
-pub async fn begin_anew(config: &crate::config::Config) -> Result<(), NodeError> {
+pub async fn begin_anew(config: &crate::base::config::Config) -> Result<(), NodeError> {
     let data_dir = &config.data_dir;
     let _alone = claim_folder(data_dir)?;
     let failed = |source| NodeError::DataDir {

@@ -5,7 +5,7 @@ use proto::token::JoinToken;
 
 use super::run_to_completion;
 use crate::member::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
-use crate::trust;
+use crate::resources::trust;
 
 impl NodeHandle {
     /// Joins the cluster that issued the join token `line`.

@@ -22,7 +22,7 @@ use tonic::service::Routes;
 use self::plan::Plan;
 use self::probes::Probes;
 use crate::member::NodeHandle;
-use crate::{net, trust};
+use crate::resources::{net, trust};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The time between rounds until the node is a member.

@@ -4,8 +4,8 @@ use cluster_model::{Command, Name, VolumeKind};
 use proto::broker::{ProbeVolumeRequest, VolumeProbe};
 
 use super::takeover;
+use crate::base::option_types::BROKER_UIDS;
 use crate::member::{BeginError, NodeHandle, OldVolume};
-use crate::option_types::BROKER_UIDS;
 
 /// Any uid may read a volume's identity.
 const PROBE_UID: u32 = BROKER_UIDS.start;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::fcntl::posix_fallocate;
 
-use crate::check::host::{RELEASED_RESERVE_BYTES, free_bytes};
+use crate::resources::check::host::{RELEASED_RESERVE_BYTES, free_bytes};
 
 /// Enough for several hours of a busy log.
 const BYTES: u64 = 2 * RELEASED_RESERVE_BYTES;

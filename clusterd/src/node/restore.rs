@@ -8,11 +8,11 @@ use cluster_model::{ClusterState, Command, NodeId, NodeRole};
 
 use super::identity::{StoredIdentity, put_log_aside};
 use super::{run_to_completion, takeover};
-use crate::certificates::authority::{self, RootKey};
-use crate::certificates::{NodeCertificates, RecoveryKey};
 use crate::member::{BEGIN_TIMEOUT, BeginError, NodeError, NodeHandle};
 use crate::raft::{self, GroupMember, StartError};
-use crate::{backup, net};
+use crate::resources::certificates::authority::{self, RootKey};
+use crate::resources::certificates::{NodeCertificates, RecoveryKey};
+use crate::resources::{backup, net};
 
 impl NodeHandle {
     /// Restores a backup, with this node replacing all its nodes. `recovery` decrypts the root key, which signs a new

@@ -13,7 +13,7 @@ use std::time::Duration;
 use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use crate::log::Log;
+use crate::base::log::Log;
 use crate::member::NodeError;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);

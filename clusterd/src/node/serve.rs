@@ -6,9 +6,9 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::https::Https;
+use crate::api::https::Https;
 use crate::member::NodeHandle;
-use crate::{net, trust};
+use crate::resources::{net, trust};
 
 /// Serves the same routes on the network and on the local socket.
 pub(super) fn serve(

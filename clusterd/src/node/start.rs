@@ -14,28 +14,34 @@ use tonic::service::Routes;
 use super::identity::{StoredIdentity, claim_folder, incarnation, read_identity, write_identity};
 use super::serve::serve;
 use super::{reserve, rollback_detection};
-use crate::backup::{self, Backups};
-use crate::certificates::CertificateStore;
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::host::broker::Broker;
-use crate::host::confine::Confiner;
-use crate::host::images::{self, ImageImports};
-use crate::host::monitors::Monitors;
-use crate::host::reserved_ports::ReservedPorts;
-use crate::host::san::San;
-use crate::host::watchdog::{self, Watchdog};
-use crate::host::{Host, accounts, leftovers, logs, luns, storage_paths, trash, volumes};
-use crate::identity::Identity;
-use crate::lease::leader::{self, Leader};
-use crate::lease::report::Reporter;
-use crate::lease::{heartbeat, revocation, storage, thread};
-use crate::log::Log;
+use crate::api::peer_service;
+use crate::base::clock::Clock;
+use crate::base::config::Config;
+use crate::base::faults;
+use crate::base::identity::Identity;
+use crate::base::log::Log;
 use crate::member::deferred_service::DeferredService;
 use crate::member::{Measurements, Member, NodeError, NodeHandle, Shared};
-use crate::net::{Dialer, TlsListener};
-use crate::node_lease::Lease;
-use crate::{agent, controllers, event_logger, fault_monitor, faults, peer_service, raft, trust};
+use crate::raft;
+use crate::resources::backup::{self, Backups};
+use crate::resources::certificates::CertificateStore;
+use crate::resources::host::broker::Broker;
+use crate::resources::host::confine::Confiner;
+use crate::resources::host::images::{self, ImageImports};
+use crate::resources::host::monitors::Monitors;
+use crate::resources::host::reserved_ports::ReservedPorts;
+use crate::resources::host::san::San;
+use crate::resources::host::watchdog::{self, Watchdog};
+use crate::resources::host::{
+    Host, accounts, leftovers, logs, luns, storage_paths, trash, volumes,
+};
+use crate::resources::lease::leader::{self, Leader};
+use crate::resources::lease::report::Reporter;
+use crate::resources::lease::{heartbeat, revocation, storage, thread};
+use crate::resources::net::{Dialer, TlsListener};
+use crate::resources::node_lease::Lease;
+use crate::resources::trust;
+use crate::tasks::{agent, controllers, event_logger, fault_monitor};
 
 /// The longest that heartbeats wait for the monitors of an earlier daemon to answer.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(500);
@@ -112,13 +118,14 @@ impl Node {
             _lock: lock,
         };
         if let Some(address) = node.handle.shared.config.metrics_listen {
-            let served = crate::metrics::serve(address, node.handle.clone()).await?;
+            let served = crate::api::metrics::serve(address, node.handle.clone()).await?;
             node.handle.spawn(served);
         }
         node.handle.spawn(fault_monitor::run(node.handle.clone()));
-        node.handle.spawn(crate::mail::run(node.handle.clone()));
+        node.handle
+            .spawn(crate::api::mail::run(node.handle.clone()));
         if let Some(webhook) = node.handle.shared.config.alert_webhook.clone() {
-            let notifier = crate::webhook::run(node.handle.clone(), webhook);
+            let notifier = crate::api::webhook::run(node.handle.clone(), webhook);
             node.handle.spawn(notifier);
         }
         if let Some(identity) = identity {
@@ -249,7 +256,7 @@ impl NodeHandle {
         } = (**member).clone();
         let clock = host.clock.clone();
         let node = self.clone();
-        self.spawn(crate::lease::announcement::repeat(
+        self.spawn(crate::resources::lease::announcement::repeat(
             me.clone(),
             log.clone(),
             cert_store.clone(),
@@ -270,7 +277,7 @@ impl NodeHandle {
             },
         ));
         self.spawn(heartbeat::register(me.clone(), log.clone(), lease.clone()));
-        self.spawn(crate::lease::removal::watch(
+        self.spawn(crate::resources::lease::removal::watch(
             me.clone(),
             log.clone(),
             lease.clone(),
@@ -287,16 +294,19 @@ impl NodeHandle {
             dialer: dialer.clone(),
             removed: self.shared.removed.clone(),
         };
-        let histories = crate::lease::cpu_histories::CpuHistories::default();
-        self.spawn(crate::load::sharing::run(member.clone(), histories.clone()));
+        let histories = crate::resources::lease::cpu_histories::CpuHistories::default();
+        self.spawn(crate::tasks::load::sharing::run(
+            member.clone(),
+            histories.clone(),
+        ));
         let (reported, mut reporter) = (member.clone(), Reporter::recording(histories));
         let (sampled, pressure) = watch::channel(Arc::default());
-        self.spawn(crate::host::pressure::sample(
+        self.spawn(crate::resources::host::pressure::sample(
             host.monitors.clone(),
             sampled,
         ));
         let (uplinks_seen, uplinks) = watch::channel(Default::default());
-        self.spawn(crate::host::uplinks::watch(
+        self.spawn(crate::resources::host::uplinks::watch(
             me.node,
             me.config.clone(),
             log.clone(),
@@ -309,20 +319,20 @@ impl NodeHandle {
             uplinks.clone(),
         )));
         let (echoes_seen, echoes) = watch::channel(Default::default());
-        self.spawn(crate::host::uplinks::exchange_echoes(
+        self.spawn(crate::resources::host::uplinks::exchange_echoes(
             me.node,
             me.config.clone(),
             log.clone(),
             echoes_seen,
         ));
-        let (names_seen, names) = watch::channel(crate::host::names::read());
-        self.spawn(crate::host::names::refresh(names_seen));
+        let (names_seen, names) = watch::channel(crate::resources::host::names::read());
+        self.spawn(crate::resources::host::names::refresh(names_seen));
         self.spawn(controllers::ceph_reports::run(member.clone()));
         let own_faults = self.faults().clone();
         let digest = log.raft.digest();
-        let memory_total_mib = crate::config::host_memory_mib();
+        let memory_total_mib = crate::base::config::host_memory_mib();
         self.spawn(thread::run(heartbeat::renew(renewal, move || {
-            let seen = crate::lease::report::Seen {
+            let seen = crate::resources::lease::report::Seen {
                 pressure: pressure.borrow().clone(),
                 acknowledged_digest: reported.lease.acknowledged_digest(),
                 ..reported.seen()
@@ -344,7 +354,7 @@ impl NodeHandle {
             report.expiring_certificates = faults::by_subject(expiring);
             serde_json::to_vec(&report).unwrap_or_default()
         })));
-        self.spawn(crate::host::bridges::report(
+        self.spawn(crate::resources::host::bridges::report(
             me.node,
             me.config.clone(),
             log.clone(),
@@ -359,7 +369,7 @@ impl NodeHandle {
             leader.clone(),
             clock.clone(),
         ));
-        self.spawn(crate::lease::isolation::watch(
+        self.spawn(crate::resources::lease::isolation::watch(
             me.node,
             log.clone(),
             leader.clone(),
@@ -418,7 +428,7 @@ impl NodeHandle {
         ));
         let san = San::new(me.config.fabrics.clone(), &me.config.data_dir);
         self.spawn(san.clone().delete_unneeded_ports(me.node, log.clone()));
-        self.spawn(crate::lease::disarm::follow(
+        self.spawn(crate::resources::lease::disarm::follow(
             me.clone(),
             log.clone(),
             host.clone(),
@@ -452,7 +462,7 @@ impl NodeHandle {
         ));
         self.spawn(event_logger::write(log.clone()));
         self.spawn(self.shared.activities.clone().report(log.clone()));
-        self.spawn(crate::telemetry::trace_workflows(
+        self.spawn(crate::base::telemetry::trace_workflows(
             log.clone(),
             host.clock.clone(),
         ));
@@ -465,12 +475,12 @@ impl NodeHandle {
         let supervised = member.clone();
         let can_resume = move || can_resume_disks(&supervised);
         self.spawn((host.broker.clone()).supervise(self.faults().clone(), can_resume));
-        self.spawn(crate::host::port_security::run(
+        self.spawn(crate::resources::host::port_security::run(
             log.clone(),
             host.monitors.clone(),
             self.faults().clone(),
         ));
-        self.spawn(crate::host::tap_repair::run(
+        self.spawn(crate::resources::host::tap_repair::run(
             me.clone(),
             log.clone(),
             host.monitors.clone(),

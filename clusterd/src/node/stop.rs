@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Node, identity};
-use crate::lease::heartbeat;
 use crate::member::{Member, NodeError, NodeHandle};
-use crate::service::shutdown;
+use crate::resources::lease::heartbeat;
+use crate::tasks::service::shutdown;
 
 /// A planned stop announces the longest absence that the log allows.
 const ABSENCE: Duration = Duration::from_millis(cluster_model::ABSENT_MS_MAX as u64);

@@ -1,8 +1,8 @@
 //! Tests the host checks, before and after joining.
 
 use cluster_model::NodeRole;
-use clusterd::check::{self, Finding, State};
 use clusterd::member::NodeHandle;
+use clusterd::resources::check::{self, Finding, State};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{FindingState, NodeCheckReply, NodeCheckRequest};
 use proto::token::Secret;

@@ -1,9 +1,9 @@
 //! Tests that a node's broken optional parts reach the leader and `node check`.
 
 use cluster_model::{AlertKind, ClusterState, NodeRole};
-use clusterd::fencing::FenceAgent;
+use clusterd::base::fencing::FenceAgent;
+use clusterd::base::option_types::OwnCertificate;
 use clusterd::node::Node;
-use clusterd::option_types::OwnCertificate;
 use proto::admin::NodeCheckRequest;
 use proto::admin::admin_client::AdminClient;
 
@@ -30,7 +30,9 @@ async fn a_learner_reports_its_broken_parts_without_their_secrets() {
     let command = ["/bin/sh", "-c", "echo refused $0; exit 1", "hunter2"].map(String::from);
     let command = command.into();
     (config.fence).insert("n1".into(), FenceAgent::Command { command });
-    let node = Node::start(config, clusterd::admin::serve).await.unwrap();
+    let node = Node::start(config, clusterd::api::admin::serve)
+        .await
+        .unwrap();
     rig.nodes[1] = Some(node);
     rig.until(1, "web-certificate is failing", |state| {
         // This rig has no storage broker, which is reported too.

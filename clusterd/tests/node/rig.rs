@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use clap::Parser;
 use cluster_model::access::Sha256;
 use cluster_model::{ClusterState, Command, Name, NodeId, NodeRole, RequestId, Settings};
-use clusterd::certificates::RecoveryKey;
-use clusterd::config::{Cli, Config};
+use clusterd::base::config::{Cli, Config};
 use clusterd::member::NodeHandle;
 use clusterd::node::Node;
+use clusterd::resources::certificates::RecoveryKey;
 use host_util::testing::{PATIENCE, wait_until, wait_until_blocking};
 use proto::token::{JoinToken, Secret};
 
@@ -52,7 +52,7 @@ fn subnet() -> (u8, u8) {
 impl Rig {
     /// Creates an empty rig that uses these monitor and broker programs.
     pub fn new(vmm: &Path, broker: &Path) -> Rig {
-        clusterd::telemetry::init();
+        clusterd::base::telemetry::init();
         Rig {
             folder: tempfile::Builder::new().prefix("bn").tempdir().unwrap(),
             subnet: subnet(),
@@ -98,7 +98,7 @@ impl Rig {
 
     /// Starts node `number` (from 1).
     pub async fn start(&mut self, number: usize) -> NodeHandle {
-        let node = Node::start(self.config(number), clusterd::admin::serve)
+        let node = Node::start(self.config(number), clusterd::api::admin::serve)
             .await
             .unwrap();
         let handle = node.handle();
@@ -177,7 +177,7 @@ impl Rig {
             ca_sha256: root.fingerprint.to_string(),
             addresses: vec![self.address(1).to_string()],
             id: format!("for-{node}"),
-            secret: Secret::new(&clusterd::certificates::random().unwrap()),
+            secret: Secret::new(&clusterd::resources::certificates::random().unwrap()),
             node: node.to_owned(),
             expires_at_ms: first.clock().wall_ms() + 600_000,
         };
@@ -215,15 +215,15 @@ impl Rig {
         let folder = self.folder.path();
         // This runs in `drop`, which must not panic.
         let _ = wait_until_blocking("the processes' exit", || {
-            let left = clusterd::host::process::of_folder(folder);
+            let left = clusterd::resources::host::process::of_folder(folder);
             for pid in &left {
-                clusterd::host::process::kill(*pid, folder);
+                clusterd::resources::host::process::kill(*pid, folder);
             }
             Ok(left.is_empty().then_some(()))
         });
         for number in 1..=self.nodes.len() {
             let data_dir = folder.join(format!("n{number}"));
-            clusterd::host::cgroups::Groups::of_host(&data_dir).sweep();
+            clusterd::resources::host::cgroups::Groups::of_host(&data_dir).sweep();
         }
     }
 }

@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use cluster_model::access::{Role, Sha256};
 use cluster_model::{Command, Envelope, Name, NodeId, NodeRole, RequestId, Settings};
-use clusterd::certificates::authority::{PublicKey, identity, new_key};
-use clusterd::certificates::ephemeral::Authority;
-use clusterd::net::Dialer;
+use clusterd::resources::certificates::authority::{PublicKey, identity, new_key};
+use clusterd::resources::certificates::ephemeral::Authority;
+use clusterd::resources::net::Dialer;
 use host_util::testing::{PATIENCE, wait_until};
 use proto::admin::admin_client::AdminClient;
 use proto::admin::{Change, NodeAddRequest, NodeListRequest, SettingsSetRequest, TokenListRequest};
@@ -75,7 +75,7 @@ impl Rig {
 
     /// An access token, as a header.
     async fn access(&self, id: &str, role: Role, tags: &[&str], expires_at_ms: u64) -> String {
-        let secret = Secret::new(&clusterd::certificates::random().unwrap());
+        let secret = Secret::new(&clusterd::resources::certificates::random().unwrap());
         let command = Command::CreateAccessToken {
             id: id.into(),
             user: Name::new(format!("user-{id}")).unwrap(),
@@ -467,26 +467,27 @@ async fn ca_rotation_keeps_all_leases() {
     }
     let member = rig.handle(2).member().unwrap();
     let before = member.state().trust.authority.clone().unwrap();
-    let rotate = async |recovery: &clusterd::certificates::RecoveryKey, root: bool, id: &str| {
-        let authority = member.state().trust.authority.clone().unwrap();
-        let prepared = clusterd::trust::prepare_rotation(
-            &member.keeper,
-            member.me.node,
-            member.host.clock.wall_ms(),
-            &authority,
-            recovery,
-            root,
-        )
-        .unwrap();
-        let command = Command::RotateAuthority {
-            expects: authority.issuing.generation,
-            roots: prepared.roots.clone(),
-            issuing: prepared.issuing.clone(),
+    let rotate =
+        async |recovery: &clusterd::resources::certificates::RecoveryKey, root: bool, id: &str| {
+            let authority = member.state().trust.authority.clone().unwrap();
+            let prepared = clusterd::resources::trust::prepare_rotation(
+                &member.keeper,
+                member.me.node,
+                member.host.clock.wall_ms(),
+                &authority,
+                recovery,
+                root,
+            )
+            .unwrap();
+            let command = Command::RotateAuthority {
+                expects: authority.issuing.generation,
+                roots: prepared.roots.clone(),
+                issuing: prepared.issuing.clone(),
+            };
+            let request = RequestId(id.into());
+            member.log.propose("test", request, command).await.unwrap();
+            prepared.recovery_key
         };
-        let request = RequestId(id.into());
-        member.log.propose("test", request, command).await.unwrap();
-        prepared.recovery_key
-    };
     rotate(&recovery, false, "issuing").await;
     let generation = before.issuing.generation + 1;
     for number in 1..=3 {
@@ -497,10 +498,10 @@ async fn ca_rotation_keeps_all_leases() {
         })
         .await;
     }
-    let other = clusterd::certificates::RecoveryKey::new().unwrap();
+    let other = clusterd::resources::certificates::RecoveryKey::new().unwrap();
     let authority = member.state().trust.authority.clone().unwrap();
     assert!(
-        clusterd::trust::prepare_rotation(
+        clusterd::resources::trust::prepare_rotation(
             &member.keeper,
             member.me.node,
             member.host.clock.wall_ms(),

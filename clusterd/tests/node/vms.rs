@@ -327,7 +327,7 @@ async fn monitor_is_confined_and_cleaned_up() {
     let node = scene.running_on(vm, 1).await;
     scene.works(node, vm).await;
     let member = scene.rig.handle(1).member().unwrap();
-    let checked = clusterd::check::node::check(
+    let checked = clusterd::resources::check::node::check(
         &member.me,
         &member.log,
         &member.host,
@@ -355,12 +355,12 @@ async fn monitor_is_confined_and_cleaned_up() {
         .find(|finding| finding.name == "volume vol-a");
     assert_eq!(
         volume.unwrap().state,
-        clusterd::check::State::Ok,
+        clusterd::resources::check::State::Ok,
         "{checked:#?}"
     );
     eprintln!(
         "{}\n{:#?}",
-        clusterd::check::table(&checked.findings),
+        clusterd::resources::check::table(&checked.findings),
         monitor.measures
     );
     if !nix::unistd::geteuid().is_root() {
@@ -370,7 +370,7 @@ async fn monitor_is_confined_and_cleaned_up() {
     assert!(said("uid") && said("processes"), "{monitor:#?}");
     let folder = format!(
         "/vm-{}",
-        clusterd::host::monitors::name_of_start(
+        clusterd::resources::host::monitors::name_of_start(
             vm,
             scene.rig.handle(1).state().vms[&vm].ownership.token
         )

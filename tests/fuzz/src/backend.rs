@@ -6,18 +6,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use cluster_model::access::Authority;
 use cluster_model::{ClusterState, Envelope, LogIndex, Name, NodeId, Observed, Reply, VmId};
-use clusterd::admin::soft_state::SoftState;
-use clusterd::admin::{
+use clusterd::api::admin::soft_state::SoftState;
+use clusterd::api::admin::{
     AdminService, Backend, BackendError, ConsoleChunks, DiskAnswers, DiskParts, Principal, Served,
     Wanted,
 };
-use clusterd::backup::Backups;
-use clusterd::certificates::{NodeCertificates, RecoveryKey};
-use clusterd::host::broker::Broker;
 use clusterd::member::{NewCluster, OldVolume};
-use clusterd::net::{Caller, Credential};
 use clusterd::raft::RaftStatus;
-use clusterd::trust::Prepared;
+use clusterd::resources::backup::Backups;
+use clusterd::resources::certificates::{NodeCertificates, RecoveryKey};
+use clusterd::resources::host::broker::Broker;
+use clusterd::resources::net::{Caller, Credential};
+use clusterd::resources::trust::Prepared;
 use proto::admin::admin_server::Admin;
 use proto::admin::{
     BalanceStatusRequest, LeaseListRequest, MigrationListRequest, NodeCheckReply,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use clusterd::host::cgroups::{Controller, Hierarchy, Version, hierarchies};
+use clusterd::resources::host::cgroups::{Controller, Hierarchy, Version, hierarchies};
 use host_util::testing::wait_until_blocking;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -1,7 +1,7 @@
 //! Hosts that change their addresses or names.
 
 use anyhow::ensure;
-use clusterd::certificates::NodeCertificates;
+use clusterd::resources::certificates::NodeCertificates;
 use host_util::testing::wait_until;
 use proto::admin::{NodeState, VmState};
 use tests::cluster::{Leases, Setup, TestCluster, TestVm};

@@ -294,7 +294,7 @@ async fn node_reports_a_nearly_full_disk() -> anyhow::Result<()> {
         Ok((reserve.metadata()?.len() == 32 << 20).then_some(()))
     })
     .await?;
-    let used = clusterd::check::host::disk_permille(&folder);
+    let used = clusterd::resources::check::host::disk_permille(&folder);
     ensure!(used >= 900, "{used}");
     let message = alert(&cluster, "disk-full").await?;
     ensure!(message.contains(&others[0]), "{message}");

@@ -12,10 +12,10 @@ use cluster_model::{ClusterState, NodeId};
 use tokio::sync::watch;
 use tonic::transport::Uri;
 
-use crate::config::Config;
-use crate::host::networks::{migration_addresses, own_addresses};
+use crate::base::config::Config;
 use crate::member::NodeHandle;
-use crate::net;
+use crate::resources::host::networks::{migration_addresses, own_addresses};
+use crate::resources::net;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Host names are resolved again after this long.

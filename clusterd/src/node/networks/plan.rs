@@ -11,7 +11,7 @@ use cluster_model::{ClusterState, NodeId};
 use host_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use crate::net::PeerLinks;
+use crate::resources::net::PeerLinks;
 
 const FILE: &str = "networks.json";
 

@@ -12,7 +12,7 @@ use proto::peer::peer_client::PeerClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::net::{Dialer, PeerLinks, large_probe};
+use crate::resources::net::{Dialer, PeerLinks, large_probe};
 
 /// After this time a probe gets a new connection, because TCP retransmits ever more slowly on the old one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

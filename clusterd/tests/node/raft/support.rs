@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use cluster_model::{NodeId, NodeRole};
-use clusterd::certificates::CertificateStore;
-use clusterd::certificates::ephemeral::Authority;
-use clusterd::net::{self, Authorizer, Dialer, TlsListener};
 use clusterd::raft::{
     self, Machine, MembershipError, Options, RaftHandle, StartError, StoreError, Timing,
 };
+use clusterd::resources::certificates::CertificateStore;
+use clusterd::resources::certificates::ephemeral::Authority;
+use clusterd::resources::net::{self, Authorizer, Dialer, TlsListener};
 use host_util::testing::{PATIENCE, wait_until};
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::{

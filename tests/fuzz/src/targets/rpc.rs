@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use cluster_model::{ClusterState, Command, Envelope, NodeId, Token, VmId};
-use clusterd::admin::AdminService;
-use clusterd::agent::put_together;
-use clusterd::lease::report::{NodeReport, observed};
+use clusterd::api::admin::AdminService;
 use clusterd::member::Handover;
+use clusterd::resources::lease::report::{NodeReport, observed};
+use clusterd::tasks::agent::put_together;
 use prost::Message;
 use proto::admin::admin_server::Admin;
 use proto::{admin, broker, monitor, peer};

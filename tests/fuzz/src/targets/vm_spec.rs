@@ -89,7 +89,7 @@ fn configuration(text: &[u8]) {
     let flags = [
         "clusterd", "--config", &path, "--vmm", program, "--broker", program,
     ];
-    if let Ok(cli) = clusterd::config::Cli::try_parse_from(flags) {
+    if let Ok(cli) = clusterd::base::config::Cli::try_parse_from(flags) {
         let _ = cli.load();
     }
 }

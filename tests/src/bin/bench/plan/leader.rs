@@ -15,14 +15,14 @@ use cluster_model::{
     ClusterState, Command, FIRST_NODE, FenceClass, Incarnation, LEVELS, Liveness, Name, NodeFacts,
     NodeId, NodeRole, Settings, Sha256, VmId, Why,
 };
-use clusterd::certificates::ephemeral::Authority;
-use clusterd::clock::Clock;
-use clusterd::controllers;
-use clusterd::lease::leader::{self, Leader};
-use clusterd::lease::report::NodeReport;
-use clusterd::log::Log;
-use clusterd::net::Dialer;
+use clusterd::base::clock::Clock;
+use clusterd::base::log::Log;
 use clusterd::raft::{self, Options};
+use clusterd::resources::certificates::ephemeral::Authority;
+use clusterd::resources::lease::leader::{self, Leader};
+use clusterd::resources::lease::report::NodeReport;
+use clusterd::resources::net::Dialer;
+use clusterd::tasks::controllers;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::monitor::MonitorStatus;
 use proto::peer::HeartbeatRequest;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use cluster_model::{NodeId, NodeRole};
-use clusterd::certificates::ephemeral::Authority;
-use clusterd::net::{self, Dialer};
-use clusterd::net::{Authorizer, TlsListener};
 use clusterd::raft::{self, Machine, Options, RaftHandle, Timing};
+use clusterd::resources::certificates::ephemeral::Authority;
+use clusterd::resources::net::{self, Dialer};
+use clusterd::resources::net::{Authorizer, TlsListener};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
