@@ -40,6 +40,10 @@ impl Run {
             option = format!(" --point {}", text(&entry, "name"));
         }
         let name = text(&entry, "name");
+        // A pass that was under way at a tick is followed by another one at once.
+        if !self.sites[self.replica()].points.contains_key(name) {
+            self.check_points()?;
+        }
         let point = self.sites[self.replica()].points.get(name);
         let point = point.with_context(|| format!("{name} has not been compared"))?;
         Ok(Chosen {
