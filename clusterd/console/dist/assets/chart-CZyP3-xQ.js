@@ -1,2 +1,0 @@
-const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-Dtg5vjqP.js","assets/index-FfQfgXbm.js","assets/index-Le9euc5t.css","assets/plot-CnsZ1jie.css"])))=>i.map(i=>d[i]);
-import{L as e,R as t}from"./index-FfQfgXbm.js";var n=t(()=>e(()=>import(`./plot-Dtg5vjqP.js`),__vite__mapDeps([0,1,2,3])));export{n as t};

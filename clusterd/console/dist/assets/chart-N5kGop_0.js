@@ -1,0 +1,2 @@
+const __vite__mapDeps=(i,m=__vite__mapDeps,d=(m.f||(m.f=["assets/plot-BvRm-GrZ.js","assets/index-CXbaiF8C.js","assets/index-Le9euc5t.css","assets/plot-CnsZ1jie.css"])))=>i.map(i=>d[i]);
+import{L as e,R as t}from"./index-CXbaiF8C.js";var n=t(()=>e(()=>import(`./plot-BvRm-GrZ.js`),__vite__mapDeps([0,1,2,3])));export{n as t};

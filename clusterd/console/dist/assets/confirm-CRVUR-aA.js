@@ -1,0 +1,1 @@
+import{Dt as e,Ot as t,ln as n,pn as r}from"./index-CXbaiF8C.js";function i({text:i,run:a,done:o,...s}){let c=async()=>{await a(),o&&n(o)};t(r(e,{...s,onSubmit:c,children:r(`p`,{children:i})}))}export{i as t};

@@ -1,1 +1,0 @@
-export{t as CreateDialog}from"./dialog-CWLCEXqY.js";

@@ -1,0 +1,1 @@
+export{n as Progress,t as default}from"./operations-CxvI-GLP.js";

@@ -1,1 +1,0 @@
-import{Et as e,Pt as t,Tt as n,pn as r,vn as i}from"./index-FfQfgXbm.js";function a({title:a,label:o,secret:s,expiresAt:c,children:l}){return r(e,{title:a,children:[r(t,{tone:`warn`,children:[`Copy it now: it cannot be shown again.`,c&&` It expires on ${i(c)}.`]}),r(n,{label:o,text:s}),l]})}export{a as t};
