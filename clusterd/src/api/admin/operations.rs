@@ -36,38 +36,20 @@ use super::service::ChangeRequest;
 use super::{AdminService, BackendError, NodeBackend, Principal, views};
 use crate::member::{Member, NodeHandle};
 
-/// Adds the node's API to its routes, and starts the task that runs its operations.
-pub fn serve(node: &NodeHandle, routes: Routes) -> Routes {
-    node.spawn(crate::tasks::operations::run(node.clone(), describe));
-    node.spawn(crate::tasks::operations::inspection::run(node.clone()));
-    node.spawn(crate::tasks::operations::upkeep::run(node.clone()));
-    node.spawn(crate::tasks::replica::run(node.clone()));
-    node.spawn(super::access::directory::recheck::run(node.clone()));
+/// Adds the services that start operations.
+pub(super) fn serve(node: &NodeHandle, routes: Routes) -> Routes {
     let operations = OperationsService {
         admin: AdminService::new(Arc::new(NodeBackend::new(node.clone()))),
         node: node.clone(),
         uploads: Default::default(),
     };
-    let routes = super::monitoring::serve(node, routes);
-    super::remotes::serve(node, routes)
-        .add_service(AdminService::of(node.clone()))
+    routes
         .add_service(disks::service(&operations))
-        .add_service(super::replicas::service(node))
         .add_service(backup_files::service(&operations))
         .add_service(backup_keys::service(&operations))
         .add_service(unlink::service(operations.clone()))
         .add_service(templates::service(&operations))
         .add_service(OperationsServer::new(operations))
-        .add_service(super::access::sessions::service(node))
-        .add_service(super::access::accounts::service(node))
-        .add_service(super::access::sign_in::service(node))
-        .add_service(super::access::quotas::service(node))
-        .add_service(super::mail::service(node))
-        .add_service(super::discovery::health(node))
-        .add_service(super::discovery::reflection(|builder| builder.build_v1()))
-        .add_service(super::discovery::reflection(|builder| {
-            builder.build_v1alpha()
-        }))
 }
 
 /// A VM's current specification, as `vm show` reports it.
@@ -76,7 +58,7 @@ fn spec_of(state: &ClusterState, vm: &Vm) -> VmSpec {
     view.spec.unwrap_or_default()
 }
 
-fn describe(state: &ClusterState, vm: &Vm) -> serde_json::Value {
+pub(super) fn describe(state: &ClusterState, vm: &Vm) -> serde_json::Value {
     serde_json::to_value(spec_of(state, vm)).unwrap_or_default()
 }
 
@@ -114,7 +96,7 @@ impl OperationsService {
 
     fn record(&self, id: OperationId) -> Result<Arc<Operation>, Status> {
         let record = self.admin.state().operations.records.get(&id).cloned();
-        record.ok_or_else(|| status::unknown(&id.to_string()))
+        record.ok_or_else(|| super::operation_ids::unknown(&id.to_string()))
     }
 
     fn view(&self, id: OperationId) -> Result<OperationView, Status> {

@@ -13,10 +13,9 @@ use cluster_model::{
     Observed, Outcome, Reply, RequestId, Volume, access,
 };
 use futures::Stream;
-use proto::admin::admin_server::{Admin, AdminServer};
+use proto::admin::admin_server::Admin;
 use proto::admin::*;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use tonic::Status;
 
 pub(super) use self::streams::EXPIRY_CHECK;
@@ -49,8 +48,6 @@ pub struct AdminService {
     planners: Arc<Semaphore>,
     /// Callers who may not drain take turns to ask Ceph, so that they cannot crowd out a drain's questions.
     pub(super) viewers_turn: Arc<Semaphore>,
-    /// Background tasks, which end when the service is dropped.
-    _tasks: Arc<JoinSet<()>>,
 }
 
 impl AdminService {
@@ -60,23 +57,7 @@ impl AdminService {
             token_checks: Arc::new(Semaphore::new(TOKEN_CHECKS_MAX)),
             planners: Arc::new(Semaphore::new(PLANNERS_MAX)),
             viewers_turn: Arc::new(Semaphore::new(1)),
-            _tasks: Arc::default(),
         }
-    }
-
-    /// The API of a running node, ready to be served.
-    pub fn of(node: crate::member::NodeHandle) -> AdminServer<AdminService> {
-        let mut tasks = JoinSet::new();
-        tasks.spawn(super::access::oidc::monitor(node.clone()));
-        tasks.spawn(super::storage::volumes::maintenance::measure(node.clone()));
-        tasks.spawn(super::storage::volumes::record_writer::run(node.clone()));
-        tasks.spawn(super::storage::volumes::maintenance::store_definitions(
-            node.clone(),
-        ));
-        AdminServer::new(AdminService {
-            _tasks: Arc::new(tasks),
-            ..AdminService::new(Arc::new(super::NodeBackend::new(node)))
-        })
     }
 
     /// The replicated state as applied here.

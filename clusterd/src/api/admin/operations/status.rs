@@ -3,35 +3,22 @@
 use cluster_model::operations::{
     Ending, Operation, OperationCommand, Repository, Task, TrashAction,
 };
-use cluster_model::{
-    Call, CallerIdentity, ClusterState, Drain, Migration, MigrationState, OperationId, worded,
-};
+use cluster_model::{Call, ClusterState, Drain, Migration, MigrationState, worded};
 use proto::admin::{
     BackedUpDisk, ClientTransfer, MigrationCancelRequest, NodeUncordonRequest,
     OperationCancelRequest, OperationListReply, OperationListRequest, OperationView,
     OperationWatchRequest, UploadedDisk,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{OperationsService, denied};
 use crate::api::admin::Principal;
-use crate::api::admin::error::{invalid, status};
+use crate::api::admin::error::invalid;
+use crate::api::admin::operation_ids::{parse_id, sees, unknown};
 use crate::api::admin::service::{Answers, node_named, parse_change};
 use crate::api::admin::views::vm_reference;
 
 const DRAIN_PREFIX: &str = "drain-";
-
-pub(in crate::api::admin) fn unknown(id: &str) -> Status {
-    let message = format!("there is no operation {id}; list them: clusterctl operation list");
-    status(Code::NotFound, "E-NOTFOUND", message)
-}
-
-/// Accepts `op-12`, `operation/op-12` and `12`.
-pub(in crate::api::admin) fn parse_id(text: &str) -> Option<OperationId> {
-    let text = text.strip_prefix("operation/").unwrap_or(text);
-    let number = text.strip_prefix("op-").unwrap_or(text);
-    number.parse().ok().map(OperationId)
-}
 
 fn description(state: &ClusterState, operation: &Operation) -> String {
     let place = |repository: Option<&Repository>| match repository {
@@ -257,11 +244,6 @@ fn drain_view(state: &ClusterState, drain: &Drain) -> OperationView {
         error_code: error_code.into(),
         ..OperationView::default()
     }
-}
-
-pub(in crate::api::admin) fn sees(who: &CallerIdentity, operation: &Operation) -> bool {
-    who.narrowed_to()
-        .is_none_or(|tags| !tags.is_disjoint(&operation.tags))
 }
 
 fn migrations_and_drains(state: &ClusterState, principal: &Principal) -> Vec<OperationView> {

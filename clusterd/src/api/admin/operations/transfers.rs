@@ -16,10 +16,10 @@ use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::status::{parse_id, unknown};
 use super::{OperationsService, denied, forwarded};
 use crate::api::admin::Principal;
 use crate::api::admin::error::{invalid, status};
+use crate::api::admin::operation_ids::{parse_id, unknown};
 use crate::api::admin::pipeline::Input;
 use crate::api::admin::service::Answers;
 use crate::api::admin::storage::disk_parts::fault_status;

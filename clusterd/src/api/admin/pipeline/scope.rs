@@ -8,7 +8,7 @@ use proto::admin::{Change, VmSpec};
 use tonic::Status;
 
 use super::targets::Target;
-use crate::api::admin::operations::status::{parse_id, sees, unknown};
+use crate::api::admin::operation_ids::{parse_id, sees, unknown};
 use crate::api::admin::principal::{Principal, refuse};
 use crate::api::admin::service::{migration_named, object_named, request_id, vm_named};
 use crate::api::admin::views;
