@@ -124,7 +124,6 @@ fn is_root() -> bool {
 
 fn run_with(args: &TestArgs, variables: &[(&'static str, &Path)]) -> anyhow::Result<()> {
     let suite = args.suite.as_deref().map(suites::named).transpose()?;
-    let suite = suite.map(|(suite, _)| suite);
     layers::run()?;
     edges::run()?;
     let tests = compiled::all()?;
