@@ -60,8 +60,8 @@ pub(crate) struct AddArgs {
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "clusterctl user set <OPTIONS> <NAME>")]
 #[command(group(ArgGroup::new("changes").required(true).multiple(true).args([
-    "role", "tag", "clear_tags", "reset_password", "password_file", "password_stdin", "disable", "enable",
-    "enabled", "require_totp", "no_require_totp", "reset_totp", "unlock",
+    "role", "tag", "clear_tags", "reset_password", "password_file", "password_stdin",
+    "enabled", "require_totp", "reset_totp", "unlock",
 ])))]
 pub(crate) struct SetArgs {
     /// The user's name.

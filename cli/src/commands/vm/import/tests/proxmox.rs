@@ -248,7 +248,7 @@ fn lines_are_read_as_proxmox_reads_them() {
             "CD drive: local:iso/a.iso",
         ],
     );
-    assert_eq!(source.vm("").notes, "Büro\na\nb");
+    assert_eq!(source.vm("").notes, "Office\na\nb");
     assert_eq!(
         Source::new("proxmox", "  memory: 64\n  cores: 2")
             .vm("")
