@@ -35,7 +35,7 @@ impl Security {
                 uses_probed_url: false,
             });
         };
-        let tls = ClientTls::of_volume(&parsed.clone().into(), authority)?;
+        let tls = ClientTls::of_volume(&parsed, authority)?;
         let (url, uses_probed_url) = match &parsed {
             // The broker finds the server of a share or pool by one spelling.
             VolumeAddress::Session(session) => (session.clone().with_defaults().to_string(), true),
