@@ -58,7 +58,7 @@ async fn only_intact_backups_restore() -> anyhow::Result<()> {
     );
     let restore = format!("vm restore {intact} --from-volume {url} --no-start");
     empty
-        .refuses(&format!("{restore} --volume nowhere"), "nowhere")
+        .refuses(&format!("{restore} --to-volume nowhere"), "nowhere")
         .await?;
     empty.does(&restore).await?;
     ensure!(contents(&empty, "db").await? == expected);

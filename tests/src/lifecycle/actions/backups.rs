@@ -79,7 +79,7 @@ impl World {
     /// Backs up a VM and compares the backup.
     pub fn back_up_to(&mut self, vm: &str, target: Target, full: bool) -> anyhow::Result<()> {
         let (option, recovery) = match target {
-            Target::Directory(name) => (format!("--to {name}"), Recovery::WaitsForClient),
+            Target::Directory(name) => (format!("--to-dir {name}"), Recovery::WaitsForClient),
             Target::Volume(name) => (format!("--to-volume {name}"), Recovery::Continues),
         };
         let line = format!(
@@ -185,7 +185,7 @@ impl World {
     fn restore_as(&mut self, index: usize, name: &str) -> anyhow::Result<()> {
         let mut backup = self.model.backups[index].clone();
         let (command, recovery) = restore_command(&backup);
-        let option = self.choose_volume_option(&mut backup.volumes);
+        let option = self.choose_volume_option("--to-volume", &mut backup.volumes);
         let line = format!("{command} --name {name} --no-start{option}");
         self.interruptible(name, &line, recovery, |world| world.vm_exists(name))?;
         let mut vm = Vm::new(backup.contents, backup.volumes);

@@ -22,7 +22,7 @@ impl World {
         let mut before = self.vm(&name).clone();
         let volume = self.pick_volume(&self.own_volumes());
         let (command, recovery) = restore_command(&backup);
-        let line = format!("{command} --in-place --name {name} --volume {volume} --no-start");
+        let line = format!("{command} --in-place --name {name} --to-volume {volume} --no-start");
         let old_file = self.first_file(&name)?;
         self.interruptible(&name, &line, recovery, |world| {
             Ok(world.first_file(&name)? != old_file)

@@ -90,7 +90,7 @@ impl World {
         let source = self.vm_to_copy()?;
         let name = self.make_room(&source)?;
         let mut volumes = self.vm(&source).volumes.clone();
-        let option = self.choose_volume_option(&mut volumes);
+        let option = self.choose_volume_option("--volume", &mut volumes);
         let line = format!("vm clone {source} {name} --no-start{option}");
         if self.interruptible(&source, &line, Recovery::Continues, |world| {
             world.vm_exists(&name)
@@ -121,14 +121,14 @@ impl World {
         self.delete_vm(&vm)
     }
 
-    /// Half of the time, returns a `--volume` option and changes `volumes` accordingly.
-    pub fn choose_volume_option(&mut self, volumes: &mut [&'static str]) -> String {
+    /// Half of the time, returns the option with a volume, and changes `volumes` accordingly.
+    pub fn choose_volume_option(&mut self, option: &str, volumes: &mut [&'static str]) -> String {
         if self.one_in(2) {
             return String::new();
         }
         let volume = self.pick_volume(&self.own_volumes());
         volumes.fill(volume);
-        format!(" --volume {volume}")
+        format!(" {option} {volume}")
     }
 
     pub fn delete(&mut self) -> anyhow::Result<()> {
