@@ -161,7 +161,7 @@ async fn restore_returns_to_the_backed_up_state() -> anyhow::Result<()> {
     ];
     cluster.ctl(&early).await?.ended(0)?;
     let ann = Workstation::of_ann(&cluster, "n1").await?;
-    let create = ["cluster", "backup", "create", "--to-dir", &backup];
+    let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     cluster
         .ctl(&["cluster", "backup", "verify", &backup])
@@ -195,7 +195,7 @@ async fn restored_cluster_runs_its_vms() -> anyhow::Result<()> {
     cluster.create(&TestVm::small("early")).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
-    let create = ["cluster", "backup", "create", "--to-dir", &backup];
+    let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     let late = cluster.create(&TestVm::small("late")).await?.id;
     // The migration gives the disk a fencing token that is newer than the backup.
@@ -436,7 +436,7 @@ async fn scan_recovers_vms_newer_than_the_backup() -> anyhow::Result<()> {
     let mut cluster = TestCluster::start(Setup::default()).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("lab.backup").display().to_string();
-    let create = ["cluster", "backup", "create", "--to-dir", &backup];
+    let create = ["cluster", "backup", "create", "--to", &backup];
     cluster.ctl(&create).await?.ended(0)?;
     let names = ["first", "second"];
     let mut ids = Vec::new();
